@@ -1,6 +1,5 @@
 //! Runs commands on a memory engine, for tests of what replies alone do not show.
 
-use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -8,8 +7,9 @@ use super::{Call, REPLY_BYTES_MAX, lookup, run_write};
 use crate::keyspace::{Event, Limits, Txn};
 use crate::level::DATA_TYPES_LEVEL;
 use crate::resp::Reply;
-use crate::storage;
-use crate::storage::{Flow, KeyCount, Mark, MemoryEngine, Range, Read, Store};
+use crate::storage::fixtures::{Meter, Metered, mark};
+
+use crate::storage::{MemoryEngine, Store};
 
 /// Each command gets its own entry and seed. Expired data is never removed.
 pub(crate) struct TestClient {
@@ -60,10 +60,8 @@ impl TestClient {
     /// Runs `work` as one entry.
     pub(super) fn transact<T>(&mut self, work: impl FnOnce(&mut Txn<'_>) -> T) -> T {
         self.index += 1;
-        let base = Metered {
-            inner: self.store.read().unwrap(),
-            bytes: Cell::new(0),
-        };
+        let (read, meter) = (self.store.read().unwrap(), Meter::default());
+        let base = Metered(&read, &meter);
         let mut txn = Txn::new(&base, self.index, self.now_ms, 0, self.limits).unwrap();
         txn.set_level(self.level);
         txn.count_derived(self.derived_bytes);
@@ -71,17 +69,15 @@ impl TestClient {
         let result = work(&mut txn);
         self.changed_bytes = txn.bytes();
         let changes = txn.end();
-        self.read_bytes = base.bytes.get();
-        drop(base);
+        self.read_bytes = meter.value_bytes.get();
+        drop(read);
         let events = changes.events.iter();
         self.events = events
             .map(|Event { name, key, .. }| format!("{name}:{}", key.escape_ascii()))
             .collect();
-        let mark = Mark {
-            index: self.index,
-            ..Mark::default()
-        };
-        self.store.write(changes.memtable, &mark).unwrap();
+        self.store
+            .write(changes.memtable, &mark(self.index))
+            .unwrap();
         result
     }
 
@@ -118,37 +114,6 @@ impl TestClient {
         let reply = self.run(line);
         let refused = matches!(&reply, Reply::Error(text) if text.contains("result is too large"));
         assert!(refused && self.changed_bytes == 0, "{line}: {reply:?}");
-    }
-}
-
-/// Counts the bytes that point reads return.
-struct Metered<R> {
-    inner: R,
-    bytes: Cell<usize>,
-}
-
-impl<R: Read> Read for Metered<R> {
-    fn get(&self, key: &[u8], out: &mut dyn FnMut(&[u8])) -> storage::Result<bool> {
-        self.inner.get(key, &mut |value| {
-            self.bytes.set(self.bytes.get() + value.len());
-            out(value);
-        })
-    }
-
-    fn scan(
-        &self,
-        range: Range<'_>,
-        out: &mut dyn FnMut(&[u8], &[u8]) -> Flow,
-    ) -> storage::Result<()> {
-        self.inner.scan(range, out)
-    }
-
-    fn count_while(
-        &self,
-        count: &KeyCount,
-        goes_on: &mut dyn FnMut() -> bool,
-    ) -> storage::Result<i64> {
-        self.inner.count_while(count, goes_on)
     }
 }
 

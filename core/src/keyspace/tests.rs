@@ -10,7 +10,8 @@ use proptest::prelude::*;
 use super::encoding::tests::colliding;
 use super::snapshot::StreamError;
 use super::{snapshot, *};
-use crate::storage::{Engine, Flow, Mark, MemoryEngine, Op, Range, Read, starting_at};
+use crate::storage::fixtures::{Meter, Metered, entries, mark};
+use crate::storage::{Engine, Flow, Mark, MemoryEngine, Op, Range, Read};
 
 type Value = (Vec<u8>, Option<u64>);
 type Model = BTreeMap<Vec<u8>, Value>;
@@ -20,11 +21,7 @@ fn txn(engine: &MemoryEngine, index: u64, time: u64) -> Txn<'_> {
 }
 
 fn store(engine: &MemoryEngine, index: u64, changes: &Changes) {
-    let mark = Mark {
-        index,
-        data: Vec::new(),
-    };
-    changes.layer.write_to(engine, &mark).unwrap();
+    changes.layer.write_to(engine, &mark(index)).unwrap();
 }
 
 /// Applies one entry of changes and writes it to the engine.
@@ -38,6 +35,17 @@ fn entry<T>(
     let result = run(&mut txn);
     store(engine, index, &txn.finish());
     result
+}
+
+/// A copy of the keyspace, through a snapshot that has been verified.
+pub(super) fn restored(read: &dyn Read) -> MemoryEngine {
+    let (mut bytes, engine) = (Vec::new(), MemoryEngine::new());
+    let written = snapshot::write(read, &mark(1), &mut bytes).unwrap();
+    assert_eq!(snapshot::verify(&mut &bytes[..]).unwrap(), written);
+    let mut feed = snapshot::Entries::open(&bytes[..]).unwrap();
+    assert_eq!(feed.mark(), &mark(1));
+    engine.replace(&mut feed, &mark(1)).unwrap();
+    engine
 }
 
 fn set(txn: &mut Txn<'_>, key: &[u8], value: &[u8]) {
@@ -68,17 +76,6 @@ fn overlong_keys_never_reach_the_engine() {
     for bytes in [KEY_BYTES_MAX, KEY_BYTES_MAX + 1, 1 << 20] {
         assert!(!view.exists(&vec![b'k'; bytes]).unwrap());
     }
-}
-
-fn entries(read: &dyn Read) -> Vec<(Vec<u8>, Vec<u8>)> {
-    let all = starting_at(b"");
-    let mut entries = Vec::new();
-    read.scan(all, &mut |key, value| {
-        entries.push((key.to_vec(), value.to_vec()));
-        Flow::Continue
-    })
-    .unwrap();
-    entries
 }
 
 /// Checks that the counters and the expiry index match the records.
@@ -485,15 +482,7 @@ fn stream_carries_values_larger_than_a_block() {
         }
         set(txn, b"", b"");
     });
-    let mark = engine.mark().unwrap();
-    let mut bytes = Vec::new();
-    snapshot::write(&engine, &mark, &mut bytes).unwrap();
-    snapshot::verify(&mut &bytes[..]).unwrap();
-    let other = MemoryEngine::new();
-    let mut feed = snapshot::Entries::open(&bytes[..]).unwrap();
-    assert_eq!(feed.mark(), &mark);
-    other.replace(&mut feed, &mark).unwrap();
-    assert_eq!(entries(&engine), entries(&other));
+    assert_eq!(entries(&engine), entries(&restored(&engine)));
 }
 
 #[test]
@@ -620,30 +609,14 @@ fn oversized_keys_and_values_fail_without_a_write() {
 /// If no key has an expiry, a SET reads nothing from the base and writes one record.
 #[test]
 fn set_reads_nothing_and_writes_once() {
-    struct Counting(MemoryEngine, std::cell::Cell<(usize, usize)>);
-    impl Read for Counting {
-        fn get(&self, key: &[u8], out: &mut dyn FnMut(&[u8])) -> crate::storage::Result<bool> {
-            let (gets, scans) = self.1.get();
-            self.1.set((gets + 1, scans));
-            self.0.get(key, out)
-        }
-        fn scan(
-            &self,
-            range: Range<'_>,
-            out: &mut dyn FnMut(&[u8], &[u8]) -> Flow,
-        ) -> crate::storage::Result<()> {
-            let (gets, scans) = self.1.get();
-            self.1.set((gets, scans + 1));
-            self.0.scan(range, out)
-        }
-    }
-    let base = Counting(MemoryEngine::new(), Default::default());
-    entry(&base.0, 1, 1, |txn| set(txn, b"k", b"old"));
+    let (engine, meter) = (MemoryEngine::new(), Meter::default());
+    entry(&engine, 1, 1, |txn| set(txn, b"k", b"old"));
+    let base = Metered(&engine, &meter);
     let mut txn = Txn::new(&base, 2, 2, 2, Limits::default()).unwrap();
-    base.1.set((0, 0));
+    meter.calls.set(0);
     set(&mut txn, b"k", b"new");
     assert_eq!(txn.remove_due(0, 10).unwrap().0, 0);
-    assert_eq!(base.1.get(), (0, 0));
+    assert_eq!(meter.calls.get(), 0);
     let changes = txn.finish();
     assert!(matches!(changes.layer.ops()[..], [Op::Put(..)]));
 }

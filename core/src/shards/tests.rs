@@ -11,7 +11,8 @@ use super::wire::Wire as _;
 use super::*;
 use crate::command::{self, Call};
 use crate::keyspace::{Limits, Phase, SlotRange, SlotUse, Txn, Verdict, View, slot, snapshot};
-use crate::storage::{Mark, MemoryEngine, Store};
+use crate::storage::fixtures::mark;
+use crate::storage::{MemoryEngine, Store};
 
 const B: u16 = 3300;
 const LOW: SlotRange = SlotRange {
@@ -54,11 +55,9 @@ impl Side {
         self.time_ms = txn.replicated_ms();
         let changes = txn.end();
         drop(base);
-        let mark = Mark {
-            index: self.index,
-            ..Mark::default()
-        };
-        self.store.write(changes.memtable, &mark).unwrap();
+        self.store
+            .write(changes.memtable, &mark(self.index))
+            .unwrap();
         result
     }
 

@@ -7,6 +7,8 @@
 mod before_images;
 mod call_stats;
 mod deltas;
+#[cfg(test)]
+pub(crate) mod fixtures;
 mod key_count;
 mod key_filter;
 mod memory;

@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 use proptest::prelude::*;
 
+use super::fixtures::{ALL, Meter, Metered, collect, entries, mark};
 use super::test_engine::TestEngine;
 use super::*;
 
@@ -60,16 +61,6 @@ fn change() -> impl Strategy<Value = Change> {
     ]
 }
 
-fn collect(read: &dyn Read, range: Range<'_>, max: usize) -> Vec<(Vec<u8>, Vec<u8>)> {
-    let mut entries = Vec::new();
-    read.scan(range, &mut |key, value| {
-        entries.push((key.to_vec(), value.to_vec()));
-        continue_if(entries.len() != max)
-    })
-    .unwrap();
-    entries
-}
-
 fn value(read: &dyn Read, key: &[u8]) -> Option<Vec<u8>> {
     let mut value = None;
     let found = read
@@ -91,15 +82,6 @@ fn expected(model: &Model, range: Range<'_>, max: usize) -> Vec<(Vec<u8>, Vec<u8
     }
     entries.truncate(max);
     entries
-}
-
-const ALL: Range<'_> = starting_at(b"");
-
-fn mark(index: u64) -> Mark {
-    Mark {
-        index,
-        data: vec![index as u8],
-    }
 }
 
 proptest! {
@@ -146,7 +128,7 @@ proptest! {
         for layer in &stored {
             engine.write(&layer.ops(), &mark(2)).unwrap();
         }
-        prop_assert_eq!(collect(&engine, ALL, usize::MAX), expected(&model, ALL, usize::MAX));
+        prop_assert_eq!(entries(&engine), expected(&model, ALL, usize::MAX));
     }
 
     /// A stack of memtables equals their merge, and the merge's batch.
@@ -169,14 +151,14 @@ proptest! {
         let joined = [Memtable::joined(&stored)];
         let nothing = MemoryEngine::new();
         let all = expected(&model, ALL, usize::MAX);
-        prop_assert_eq!(collect(&Stack::new(&nothing, &joined), ALL, usize::MAX), all.clone());
+        prop_assert_eq!(entries(&Stack::new(&nothing, &joined)), all.clone());
         let bytes: usize = joined[0].points().map(|(key, value)| {
             key.len() + value.map_or(0, |value| value.len())
         }).sum();
         prop_assert_eq!(joined[0].bytes(), bytes);
         let engine = MemoryEngine::new();
         joined[0].write_to(&engine, &mark(1)).unwrap();
-        prop_assert_eq!(collect(&engine, ALL, usize::MAX), all);
+        prop_assert_eq!(entries(&engine), all);
     }
 
     /// Scans see each change and each undoing at once, although keys are sorted late.
@@ -213,7 +195,7 @@ proptest! {
                 _ => log.pop().into_iter().for_each(|last| undo(layer, &mut model, last)),
             }
             if scans {
-                let found = collect(&Stack::new(&nothing, &layers), ALL, usize::MAX);
+                let found = entries(&Stack::new(&nothing, &layers));
                 prop_assert_eq!(found, expected(&model, ALL, usize::MAX));
             }
         }
@@ -227,23 +209,10 @@ proptest! {
 /// A scan visits few of the base entries that a range tombstone covers.
 #[test]
 fn scan_seeks_past_a_removed_range() {
-    struct Counting(MemoryEngine, std::cell::Cell<usize>);
-    impl Read for Counting {
-        fn get(&self, key: &[u8], out: &mut dyn FnMut(&[u8])) -> Result<bool> {
-            self.0.get(key, out)
-        }
-        fn scan(&self, range: Range<'_>, out: &mut dyn FnMut(&[u8], &[u8]) -> Flow) -> Result<()> {
-            self.0.scan(range, &mut |key, value| {
-                self.1.set(self.1.get() + 1);
-                out(key, value)
-            })
-        }
-    }
-    let base = Counting(MemoryEngine::new(), Default::default());
+    let (engine, meter) = (MemoryEngine::new(), Meter::default());
     for number in 0..10_000_u32 {
-        base.0
-            .write(&[Op::Put(&number.to_be_bytes(), b"")], &mark(1))
-            .unwrap();
+        let key = number.to_be_bytes();
+        engine.write(&[Op::Put(&key, b"")], &mark(1)).unwrap();
     }
     let mut layer = Memtable::new();
     layer.apply(Op::DeleteRange(
@@ -251,14 +220,15 @@ fn scan_seeks_past_a_removed_range() {
         &9_990_u32.to_be_bytes(),
     ));
     let layers = [layer];
+    let base = Metered(&engine, &meter);
     let stack = Stack::new(&base, &layers);
     for reverse in [false, true] {
-        base.1.set(0);
         assert_eq!(
             collect(&stack, Range { reverse, ..ALL }, usize::MAX).len(),
             20
         );
-        assert!(base.1.get() < 50, "{} entries were visited", base.1.get());
+        let visited = meter.scanned_entries.take();
+        assert!(visited < 50, "{visited} entries were visited");
     }
 }
 
@@ -279,9 +249,8 @@ fn crash_reverts_to_the_last_sync() {
     assert_eq!(engine.mark().unwrap(), mark(3));
     engine.crash();
     assert_eq!(engine.mark().unwrap(), mark(1));
-    let entries = collect(&engine, ALL, usize::MAX);
     assert_eq!(
-        entries,
+        entries(&engine),
         [(b"a".into(), b"1".into()), (b"b".into(), b"1".into())]
     );
 }
@@ -300,13 +269,9 @@ fn volatile_engine_is_empty_after_a_crash() {
 fn view_is_isolated_from_later_writes() {
     let store = Store::new(Arc::new(MemoryEngine::new()));
     assert!(!store.views_block_stores());
-    store
-        .write(layer(&[Op::Put(b"a", b"1")]), &mark(1))
-        .unwrap();
+    write(&store, &[Op::Put(b"a", b"1")], 1);
     let view = store.read().unwrap();
-    store
-        .write(layer(&[Op::Put(b"a", b"2")]), &mark(2))
-        .unwrap();
+    write(&store, &[Op::Put(b"a", b"2")], 2);
     assert_eq!(value(&view, b"a"), Some(b"1".to_vec()));
     assert_eq!(view.mark(), &mark(1));
     assert_eq!(value(&store.read().unwrap(), b"a"), Some(b"2".to_vec()));
@@ -342,6 +307,15 @@ fn layer(changes: &[Op<'_>]) -> Memtable {
         layer.apply(*change);
     }
     layer
+}
+
+fn apply(store: &Store, changes: &[Op<'_>], index: u64) {
+    store.apply(layer(changes), mark(index)).unwrap();
+}
+
+/// Applies and flushes.
+fn write(store: &Store, changes: &[Op<'_>], index: u64) {
+    store.write(layer(changes), &mark(index)).unwrap();
 }
 
 /// Enables the read cache, so that the tests cover it.
@@ -386,17 +360,14 @@ fn reads_are_consistent_while_changes_are_stored(engine: TestEngine) {
             let latest = store.latest();
             let before = (index > 1).then(|| (index - 1).to_be_bytes().to_vec());
             assert_eq!(value(&latest, b"a"), before);
-            assert_eq!(
-                collect(&latest, ALL, usize::MAX).len(),
-                if index > 1 { 3 } else { 0 }
-            );
+            assert_eq!(entries(&latest).len(), if index > 1 { 3 } else { 0 });
             let changes = [
                 Op::Put(b"a", &number),
                 Op::DeleteRange(b"k", b"l"),
                 Op::Put(&kind, b""),
                 Op::Put(b"b", &number),
             ];
-            store.apply(layer(&changes), mark(index)).unwrap();
+            apply(store, &changes, index);
             store.tidy();
         }
         done.store(true, Ordering::Relaxed);
@@ -452,7 +423,7 @@ fn step() -> impl Strategy<Value = Step> {
     ]
 }
 
-struct Contents(std::collections::btree_map::IntoIter<Vec<u8>, Vec<u8>>);
+struct Contents(std::vec::IntoIter<(Vec<u8>, Vec<u8>)>);
 
 impl Feed for Contents {
     fn next(&mut self, out: &mut dyn FnMut(&[u8], &[u8])) -> Result<bool> {
@@ -464,10 +435,7 @@ impl Feed for Contents {
 }
 
 fn looks_like(read: &dyn Read, model: &Model) {
-    assert_eq!(
-        collect(read, ALL, usize::MAX),
-        expected(model, ALL, usize::MAX)
-    );
+    assert_eq!(entries(read), expected(model, ALL, usize::MAX));
     let reverse = Range {
         reverse: true,
         ..ALL
@@ -540,7 +508,7 @@ fn a_store_reads_as_if_nothing_waited(caps: Caps, at_length: bool, steps: &[Step
                 index += 5;
                 model.retain(|key, _| key.first() != Some(&3));
                 model.insert(b"new".to_vec(), b"1".to_vec());
-                let mut contents = Contents(model.clone().into_iter());
+                let mut contents = Contents(Vec::from_iter(model.clone()).into_iter());
                 store.replace(&mut contents, &mark(index)).unwrap();
                 assert_eq!(store.waiting(), Amount::default());
             }
@@ -567,7 +535,7 @@ fn read_is_consistent_when_a_flush_overtakes_its_snapshot() {
     let store = Arc::new(Store::new(engine.clone()).with_cache(CACHE_BYTES));
     let set = |store: &Store, keys: &[&[u8]], value: &[u8], index| {
         let changes: Vec<Op<'_>> = keys.iter().map(|key| Op::Put(key, value)).collect();
-        store.apply(layer(&changes), mark(index)).unwrap();
+        apply(store, &changes, index);
     };
     set(&store, &[b"a", b"b"], b"1", 1);
     store.store_all().unwrap();
@@ -600,9 +568,7 @@ fn a_read_never_mixes_replaced_and_new_contents() {
     let engine = Arc::new(TestEngine::new(caps, at_leisure));
     let store = Arc::new(Store::new(engine.clone()).with_cache(CACHE_BYTES));
     for key in [&b"a"[..], b"b"] {
-        store
-            .write(layer(&[Op::Put(key, b"old")]), &mark(1))
-            .unwrap();
+        write(&store, &[Op::Put(key, b"old")], 1);
     }
     let before = store.read().unwrap();
     assert_eq!(value(&before, b"a").as_deref(), Some(&b"old"[..]));
@@ -617,7 +583,7 @@ fn a_read_never_mixes_replaced_and_new_contents() {
     };
     assert!(engine.replaced.set(Box::new(look)).is_ok());
     let contents = ["a", "b"].map(|key| (key.into(), b"new".to_vec()));
-    let mut contents = Contents(Model::from(contents).into_iter());
+    let mut contents = Contents(Vec::from(contents).into_iter());
     store.replace(&mut contents, &mark(7)).unwrap();
     assert!(looked.load(Ordering::Relaxed));
     for key in [b"a", b"b"] {
@@ -655,7 +621,7 @@ proptest! {
 #[test]
 fn unflushed_entry_at_index_zero_is_visible() {
     let store = Store::new(Arc::new(MemoryEngine::new()));
-    store.apply(layer(&[Op::Put(b"a", b"1")]), mark(0)).unwrap();
+    apply(&store, &[Op::Put(b"a", b"1")], 0);
     let view = store.read().unwrap();
     assert_eq!(view.mark(), &mark(0));
     assert_eq!(value(&view, b"a"), Some(b"1".to_vec()));
@@ -673,9 +639,7 @@ fn many_small_batches_make_few_runs() {
     let store = Store::new(Arc::new(engine));
     let mut most = 0;
     for index in 1..=10_000_u64 {
-        store
-            .apply(layer(&[Op::Put(&index.to_be_bytes(), b"1")]), mark(index))
-            .unwrap();
+        apply(&store, &[Op::Put(&index.to_be_bytes(), b"1")], index);
         store.tidy();
         most = most.max(store.waiting().layers);
     }
@@ -683,7 +647,7 @@ fn many_small_batches_make_few_runs() {
     assert!(store.waiting().bytes > 10_000 * 9);
     store.store_all().unwrap();
     assert_eq!(batches.load(Ordering::Relaxed), 1);
-    assert_eq!(collect(&**store.engine(), ALL, usize::MAX).len(), 10_000);
+    assert_eq!(entries(&**store.engine()).len(), 10_000);
     assert!(most < 40, "{most}");
 }
 
@@ -694,15 +658,12 @@ fn flush_batches_are_bounded() {
     let store = Store::new(Arc::new(MemoryEngine::new()));
     let large = vec![0; 12 << 20];
     for index in 1..=7_u64 {
-        store
-            .apply(layer(&[Op::Put(&index.to_be_bytes(), &large)]), mark(index))
-            .unwrap();
+        apply(&store, &[Op::Put(&index.to_be_bytes(), &large)], index);
     }
     let mut stored = Vec::new();
     while store.store_some(u64::MAX).unwrap() > 0 {
         let mark = store.engine().mark().unwrap();
-        let entries = collect(&**store.engine(), ALL, usize::MAX).len();
-        assert_eq!(entries as u64, mark.index);
+        assert_eq!(entries(&**store.engine()).len() as u64, mark.index);
         stored.push(mark.index);
     }
     assert_eq!(stored, [5, 7]);
@@ -725,25 +686,14 @@ fn the_flusher_continues_when_the_last_view_closes() {
 
 #[test]
 fn replacement_out_of_order_is_refused() {
-    struct Entries(Vec<&'static [u8]>);
-    impl Feed for Entries {
-        fn next(&mut self, out: &mut dyn FnMut(&[u8], &[u8])) -> Result<bool> {
-            Ok(self.0.pop().is_some_and(|key| {
-                out(key, b"v");
-                true
-            }))
-        }
-    }
+    let feed =
+        |keys: [&str; 2]| Contents(Vec::from(keys.map(|key| (key.into(), "v".into()))).into_iter());
     let store = Store::new(Arc::new(MemoryEngine::new()));
-    store
-        .write(layer(&[Op::Put(b"old", b"1")]), &mark(1))
-        .unwrap();
-    let error = store.replace(&mut Entries(vec![b"a", b"b"]), &mark(2));
+    write(&store, &[Op::Put(b"old", b"1")], 1);
+    let error = store.replace(&mut feed(["b", "a"]), &mark(2));
     assert!(error.is_err());
     assert_eq!(store.mark().unwrap(), mark(1));
-    store
-        .replace(&mut Entries(vec![b"b", b"a"]), &mark(2))
-        .unwrap();
+    store.replace(&mut feed(["a", "b"]), &mark(2)).unwrap();
     assert_eq!(store.mark().unwrap(), mark(2));
     assert_eq!(value(&store.read().unwrap(), b"old"), None);
     assert_eq!(value(&store.read().unwrap(), b"b"), Some(b"v".to_vec()));

@@ -7,9 +7,11 @@ use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
 use super::*;
+use crate::keyspace::tests::restored;
 use crate::keyspace::types::hash::Hash;
 use crate::keyspace::{Db, Expire, Limits, Sweeper, Txn, encoding, snapshot};
-use crate::storage::{Engine, Flow, Mark, MemoryEngine, Store, between};
+use crate::storage::fixtures::{collect, mark};
+use crate::storage::{Engine, Mark, MemoryEngine, Store, between};
 
 struct Keyspace {
     store: Store,
@@ -37,13 +39,7 @@ impl Keyspace {
         let result = write(&mut txn);
         txn.record_removals().unwrap();
         self.store
-            .apply(
-                txn.end().memtable,
-                Mark {
-                    index: self.index,
-                    ..Mark::default()
-                },
-            )
+            .apply(txn.end().memtable, mark(self.index))
             .unwrap();
         if self.index.is_multiple_of(3) {
             self.store.store_all().unwrap();
@@ -72,16 +68,7 @@ impl Keyspace {
 
     /// Checks that a snapshot verifies, restores to the same digest, and holds what a sweep keeps.
     fn check_snapshot(&mut self) {
-        let mut file = Vec::new();
-        snapshot::write(&self.store.read().unwrap(), &Mark::default(), &mut file).unwrap();
-        snapshot::verify(&mut &file[..]).unwrap();
-        let restored = MemoryEngine::new();
-        restored
-            .replace(
-                &mut snapshot::Entries::open(&file[..]).unwrap(),
-                &Mark::default(),
-            )
-            .unwrap();
+        let restored = restored(&self.store.read().unwrap());
         self.sweep();
         assert_eq!(paged_entries(&restored), self.paged_entries());
         let digest =
@@ -91,15 +78,8 @@ impl Keyspace {
 }
 
 fn paged_entries(engine: &dyn Engine) -> usize {
-    let mut entries = 0;
     let range = between(&[encoding::PAGE], &[encoding::GARBAGE + 1]);
-    engine
-        .scan(range, &mut |_, _| {
-            entries += 1;
-            Flow::Continue
-        })
-        .unwrap();
-    entries
+    collect(engine, range, usize::MAX).len()
 }
 
 /// Bytes that depend only on `n`. Long common prefixes force long separators and deep trees.

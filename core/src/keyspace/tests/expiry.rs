@@ -58,13 +58,8 @@ impl Node {
 
     /// Checks records, rows and counters, and returns a member that was built from the snapshot.
     fn verified_copy(&self) -> Node {
-        let (mut bytes, mark, engine) = (Vec::new(), Mark::default(), MemoryEngine::new());
-        snapshot::write(&self.engine, &mark, &mut bytes).unwrap();
-        snapshot::verify(&mut &bytes[..]).unwrap();
-        let mut feed = snapshot::Entries::open(&bytes[..]).unwrap();
-        engine.replace(&mut feed, &mark).unwrap();
         Node {
-            engine,
+            engine: restored(&self.engine),
             floor_ms: 0,
             ..*self
         }

@@ -8,17 +8,15 @@ use rand::{RngExt as _, SeedableRng as _};
 
 use super::format::{Kind, PREFIX};
 use super::{DeltaEngine, DeltaLimits};
+use crate::storage::fixtures::{ALL, collect, entries, mark};
 use crate::storage::test_engine::TestEngine;
-use crate::storage::{
-    Caps, Engine, Error, ErrorKind, Mark, MemoryEngine, Op, Range, Read, continue_if, starting_at,
-};
+use crate::storage::{Caps, Engine, Error, ErrorKind, MemoryEngine, Op, Range, Read};
 
 type Model = BTreeMap<Vec<u8>, Vec<u8>>;
 type Changes = BTreeMap<Vec<u8>, Option<Vec<u8>>>;
 
 const CHANGES_MIN: usize = 16;
 const ROOMY: DeltaLimits = DeltaLimits::CONTINUED;
-const ALL: Range<'static> = starting_at(b"");
 
 /// An engine that asks for deltas, counts the writes of its own keys, and can fail.
 struct Bench {
@@ -62,20 +60,13 @@ impl Bench {
             from: PREFIX,
             ..ALL
         };
-        !scanned(&*self.engine, theirs, 1).is_empty()
+        !collect(&*self.engine, theirs, 1).is_empty()
     }
 }
 
 fn key(n: usize) -> Vec<u8> {
     // Some keys are prefixes of others, and the smallest key after another.
     [format!("{:04}", n / 3).as_bytes(), &[0; 2][..n % 3]].concat()
-}
-
-fn mark(index: u64) -> Mark {
-    Mark {
-        index,
-        data: vec![1],
-    }
 }
 
 fn ops(changes: &Changes) -> Vec<Op<'_>> {
@@ -96,22 +87,11 @@ fn merge_all(deltas: &DeltaEngine) {
     while deltas.merge(true).unwrap() {}
 }
 
-fn scanned(read: &dyn Read, range: Range<'_>, limit: usize) -> Vec<(Vec<u8>, Vec<u8>)> {
-    let mut found = Vec::new();
-    let mut collect = |key: &[u8], value: &[u8]| {
-        assert!(found.len() < limit, "the scan went on after Stop");
-        found.push((key.to_vec(), value.to_vec()));
-        continue_if(found.len() < limit)
-    };
-    read.scan(range, &mut collect).unwrap();
-    found
-}
-
 const KEYS: usize = 600;
 
 fn check(read: &dyn Read, model: &Model, random: &mut StdRng) {
     let all: Vec<_> = model.clone().into_iter().collect();
-    assert!(scanned(read, ALL, usize::MAX) == all);
+    assert!(entries(read) == all);
     for _ in 0..20 {
         let (key, mut found) = (key(random.random_range(0..KEYS)), None);
         let exists = read.get(&key, &mut |value| found = Some(value.to_vec()));
@@ -133,7 +113,7 @@ fn check(read: &dyn Read, model: &Model, random: &mut StdRng) {
         }
         let limit = 1 << random.random_range(0..10);
         expected.truncate(limit);
-        assert!(scanned(read, range, limit) == expected, "{range:?}");
+        assert!(collect(read, range, limit) == expected, "{range:?}");
     }
 }
 
@@ -235,7 +215,7 @@ fn chunks_that_were_written_ahead_of_a_crash_are_invisible_and_get_deleted() {
         let bench = Bench::new();
         let deltas = bench.open();
         fill(&deltas, 0..1 + earlier_deltas * CHANGES_MIN, 1);
-        let before = scanned(&deltas, ALL, usize::MAX);
+        let before = entries(&deltas);
         let changes: Changes = (0..3000).map(|n| (key(n), Some(vec![2; 1000]))).collect();
         // The leftovers of earlier crashes, one piece, and then the index.
         bench.writes_left.store(3, SeqCst);
@@ -243,7 +223,7 @@ fn chunks_that_were_written_ahead_of_a_crash_are_invisible_and_get_deleted() {
         assert!(bench.engine.memory.len() > 200);
         let deltas = bench.open();
         assert_eq!(deltas.mark().unwrap(), mark(1));
-        assert_eq!(scanned(&deltas, ALL, usize::MAX), before);
+        assert_eq!(entries(&deltas), before);
         fill(&deltas, 0..CHANGES_MIN, 3);
         assert!(bench.engine.memory.len() < 10);
     }
@@ -379,7 +359,7 @@ fn the_stored_form_stays_the_same() {
     let change = |n| (key(n), (n % 5 > 0).then(|| vec![n as u8; n]));
     let changes: Changes = (0..200).map(change).collect();
     bench.open().write(&ops(&changes), &mark(1)).unwrap();
-    let rows = scanned(&*bench.engine, ALL, usize::MAX);
+    let rows = entries(&*bench.engine);
     let bytes: Vec<u8> = rows
         .into_iter()
         .flat_map(|(k, v)| [k, v].concat())
@@ -395,11 +375,11 @@ fn a_reader_beside_the_flusher_sees_whole_flushes() {
         scope.spawn(|| {
             while !is_done.load(SeqCst) {
                 let view = deltas.view().unwrap();
-                let seen = scanned(&*view, ALL, usize::MAX);
+                let seen = entries(&*view);
                 assert_eq!(seen.len(), 100);
                 let index = view.mark().index as u8;
                 assert!(seen.iter().all(|(_, value)| value[0] == index));
-                assert_eq!(scanned(&deltas, ALL, usize::MAX).len(), 100);
+                assert_eq!(entries(&deltas).len(), 100);
             }
         });
         for index in 2..200 {

@@ -17,7 +17,7 @@ fn filled(engine: impl Engine + 'static) -> Store {
     let store = Store::new(Arc::new(engine));
     let keys: Vec<Vec<u8>> = (0..ENTRIES).map(key_of).collect();
     let puts: Vec<Op<'_>> = keys.iter().map(|key| Op::Put(key, b"old")).collect();
-    store.write(layer(&puts), &mark(1)).unwrap();
+    write(&store, &puts, 1);
     store
 }
 
@@ -42,7 +42,7 @@ fn change_much(store: &Store, index: u64) {
         Op::DeleteRange(&from, &to),
         Op::Put(&new, b"new"),
     ];
-    store.apply(layer(&changes), mark(index)).unwrap();
+    apply(store, &changes, index);
 }
 
 fn old_entries() -> Vec<(Vec<u8>, Vec<u8>)> {
@@ -55,7 +55,7 @@ fn a_long_read_keeps_its_state_while_the_engine_changes() {
     let store = filled(without_views());
     let optional = store.read_at_length().unwrap();
     let plain = store.read().unwrap();
-    assert_eq!(collect(&plain, ALL, usize::MAX), old_entries());
+    assert_eq!(entries(&plain), old_entries());
     let by_gets = store.read().unwrap();
     for n in 0..=SHORT_GETS as u64 {
         assert!(value(&by_gets, &key_of(n)).is_some());
@@ -68,7 +68,7 @@ fn a_long_read_keeps_its_state_while_the_engine_changes() {
         }
     }
     assert!(store.kept_bytes() > 0);
-    let changed = collect(&store.read().unwrap(), ALL, usize::MAX);
+    let changed = entries(&store.read().unwrap());
     assert_ne!(changed, old_entries());
     let reverse = Range {
         reverse: true,
@@ -77,7 +77,7 @@ fn a_long_read_keeps_its_state_while_the_engine_changes() {
     let backwards: Vec<_> = old_entries().into_iter().rev().collect();
     for view in [&optional, &plain, &by_gets] {
         assert_eq!(view.mark(), &mark(1));
-        assert_eq!(collect(view, ALL, usize::MAX), old_entries());
+        assert_eq!(entries(view), old_entries());
         assert_eq!(collect(view, reverse, usize::MAX), backwards);
         assert_eq!(value(view, &key_of(ENTRIES + 2)), None);
         assert_eq!(value(view, &key_of(14)), Some(b"old".to_vec()));
@@ -93,8 +93,8 @@ fn a_long_read_still_sees_swept_keys() {
     let view = store.read_at_length().unwrap();
     let (from, to) = (key_of(10), key_of(2000));
     assert!(store.store_unseen(&[Op::DeleteRange(&from, &to)]).unwrap());
-    assert_eq!(collect(&view, ALL, usize::MAX), old_entries());
-    let left = collect(&**store.engine(), ALL, usize::MAX);
+    assert_eq!(entries(&view), old_entries());
+    let left = entries(&**store.engine());
     assert_eq!(left.len() as u64, ENTRIES - 1990);
 }
 
@@ -103,13 +103,13 @@ fn the_sweep_waits_while_before_images_are_at_their_limit() {
     let mut store = filled(without_views());
     store.bound_kept(1);
     let view = store.read().unwrap();
-    assert_eq!(collect(&view, ALL, usize::MAX), old_entries());
+    assert_eq!(entries(&view), old_entries());
     change_much(&store, 2);
     store.store_all().unwrap();
     let (from, to) = (key_of(10), key_of(2000));
     let sweep = [Op::DeleteRange(&from, &to)];
     assert!(!store.store_unseen(&sweep).unwrap());
-    assert_eq!(collect(&view, ALL, usize::MAX), old_entries());
+    assert_eq!(entries(&view), old_entries());
     drop(view);
     assert!(store.store_unseen(&sweep).unwrap());
 }
@@ -123,15 +123,13 @@ fn a_scan_shows_an_unflushed_key_at_the_end_of_a_turn() {
         let store = Store::new(Arc::new(without_views()));
         let keys: Vec<Vec<u8>> = (0..last).map(key_of).collect();
         let puts: Vec<Op<'_>> = keys.iter().map(|key| Op::Put(key, b"old")).collect();
-        store.write(layer(&puts), &mark(1)).unwrap();
+        write(&store, &puts, 1);
         // The last key in scan order.
         let new: &[u8] = if is_reverse { b"a" } else { b"z" };
-        store
-            .apply(layer(&[Op::Put(new, b"new")]), mark(2))
-            .unwrap();
+        apply(&store, &[Op::Put(new, b"new")], 2);
         let view = store.read_at_length().unwrap();
         let change = [Op::Put(&keys[0], b"changed")];
-        store.apply(layer(&change), mark(3)).unwrap();
+        apply(&store, &change, 3);
         store.store_all().unwrap();
         let range = Range {
             reverse: is_reverse,
@@ -165,7 +163,7 @@ fn the_flusher_waits_for_at_most_one_turn_of_a_long_read() {
         let mut scans = 0;
         // The view stays open until all flushes are done.
         while !done.load(Ordering::Relaxed) {
-            assert_eq!(collect(&view, ALL, usize::MAX), old_entries());
+            assert_eq!(entries(&view), old_entries());
             scans += 1;
         }
         assert!(scans > 0);
@@ -185,17 +183,13 @@ fn a_long_scan_releases_the_engine_after_a_limited_number_of_bytes() {
     let store = Store::new(Arc::new(engine));
     let large = vec![0; TURN_BYTES / 2];
     for n in 0..6_u64 {
-        store
-            .write(layer(&[Op::Put(&key_of(n), &large)]), &mark(n))
-            .unwrap();
+        write(&store, &[Op::Put(&key_of(n), &large)], n);
     }
     let view = store.read().unwrap();
-    assert_eq!(collect(&view, ALL, usize::MAX).len(), 6);
+    assert_eq!(entries(&view).len(), 6);
     assert_eq!(longest_scan.load(Ordering::Relaxed), 2);
     // After several turns the view no longer blocks a flush.
-    store
-        .write(layer(&[Op::Delete(&key_of(5))]), &mark(9))
-        .unwrap();
+    write(&store, &[Op::Delete(&key_of(5))], 9);
     assert_eq!(
         value(&view, &key_of(5)).map(|value| value.len()),
         Some(large.len())
@@ -218,9 +212,7 @@ fn before_images_are_bounded() {
     let mut overwrite_all = || {
         for n in 0..ENTRIES {
             index += 1;
-            store
-                .apply(layer(&[Op::Put(&key_of(n), b"new")]), mark(index))
-                .unwrap();
+            apply(&store, &[Op::Put(&key_of(n), b"new")], index);
             if n % 64 == 0 {
                 // This would deadlock if the flush waited for this thread's views.
                 store.store_all().unwrap();
@@ -239,16 +231,14 @@ fn before_images_are_bounded() {
 
     // A read that is not retryable blocks the flusher instead.
     let view = store.read().unwrap();
-    assert_eq!(collect(&view, ALL, usize::MAX).len() as u64, ENTRIES);
+    assert_eq!(entries(&view).len() as u64, ENTRIES);
     let store = &store;
     let (told, heard) = mpsc::channel();
     std::thread::scope(|scope| {
         scope.spawn(move || {
             for n in 0..ENTRIES {
                 let index = 1_000_000 + n;
-                store
-                    .apply(layer(&[Op::Put(&key_of(n), b"newer")]), mark(index))
-                    .unwrap();
+                apply(store, &[Op::Put(&key_of(n), b"newer")], index);
                 if n % 64 == 0 {
                     if store.kept_bytes() >= BOUND {
                         // The reader needs only the first signal.
@@ -259,7 +249,7 @@ fn before_images_are_bounded() {
             }
         });
         heard.recv().unwrap();
-        let all = collect(&view, ALL, usize::MAX);
+        let all = entries(&view);
         assert!(all.iter().all(|(_, value)| value == b"new"));
         assert!(store.kept_bytes() < 2 * BOUND);
         drop(view);

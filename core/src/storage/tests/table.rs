@@ -166,7 +166,7 @@ fn keys_created_and_deleted_between_flushes_never_reach_the_engine() {
     bench.store.store_all().unwrap();
     // The key count.
     assert_eq!(*bench.batches.lock().unwrap(), [1]);
-    assert_eq!(collect(&between, ALL, usize::MAX).len(), 1001);
+    assert_eq!(entries(&between).len(), 1001);
 }
 
 #[test]
@@ -259,7 +259,7 @@ fn concurrent_readers_see_one_state_under_a_small_budget() {
                             assert_eq!(value(&view, &key_of(n)), value_at(n, round));
                             all.extend(value_at(n, round).map(|value| (key_of(n), value)));
                         }
-                        assert_eq!(collect(&view, ALL, usize::MAX), all);
+                        assert_eq!(entries(&view), all);
                     }
                 });
             }
