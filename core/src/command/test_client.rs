@@ -11,6 +11,10 @@ use crate::storage::fixtures::{Meter, Metered, mark};
 
 use crate::storage::{MemoryEngine, Store};
 
+pub(crate) fn words(line: &str) -> Vec<&[u8]> {
+    line.split(' ').map(str::as_bytes).collect()
+}
+
 /// Each command gets its own entry and seed. Expired data is never removed.
 pub(crate) struct TestClient {
     store: Store,
@@ -41,6 +45,13 @@ impl TestClient {
             changed_bytes: 0,
             read_bytes: 0,
             events: Vec::new(),
+        }
+    }
+
+    pub(crate) fn at_level(level: u16) -> Self {
+        TestClient {
+            level,
+            ..TestClient::new()
         }
     }
 

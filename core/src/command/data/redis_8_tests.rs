@@ -5,15 +5,9 @@ use crate::command::{lookup, required_level};
 use crate::level::REDIS_8_LEVEL;
 use crate::resp::Reply;
 
-fn client() -> TestClient {
-    let mut client = TestClient::new();
-    client.level = REDIS_8_LEVEL;
-    client
-}
-
 /// A stream `s` whose entries are all pending for the consumer `c` of the group `g`.
 fn with_pending(count: usize) -> TestClient {
-    let mut client = client();
+    let mut client = TestClient::at_level(REDIS_8_LEVEL);
     for id in 1..=count {
         client.run(&format!("XADD s {id} f v"));
     }
@@ -140,7 +134,7 @@ fn a_removed_consumer_or_group_leaves_nothing_to_claim() {
 
 #[test]
 fn expired_tokens_of_idle_producers_free_their_space() {
-    let mut client = client();
+    let mut client = TestClient::at_level(REDIS_8_LEVEL);
     let mut add = |producers: std::ops::Range<u32>| {
         client.now_ms += 100_000;
         for producer in producers {

@@ -3,15 +3,21 @@
 use std::sync::Arc;
 
 use super::*;
+use crate::command::test_client::TestClient;
 use crate::command::{self, Action, Call, Effect, Kind, Spec, TABLE};
 use crate::keyspace::{Db, Limits, Txn, View};
-use crate::storage::{Mark, MemoryEngine, Store};
+use crate::storage::fixtures::mark;
+use crate::storage::{MemoryEngine, Read, Store};
 
 /// The clock at the start of a script, in milliseconds since the Unix epoch.
 const START_MS: u64 = 1_700_000_000_000;
 
 /// The seed of all randomness.
 const SEED: u64 = 0x1234_5678_9abc_def0;
+
+fn begin(base: &dyn Read, index: u64, now_ms: u64) -> Txn<'_> {
+    Txn::new(base, index, now_ms, SEED, Limits::default()).expect("memory is readable")
+}
 
 fn arguments(args: &[Vec<u8>]) -> Vec<&[u8]> {
     args.iter().map(Vec::as_slice).collect()
@@ -67,21 +73,14 @@ fn run_in_entries(script: &Script) -> Script {
         }
         index += 1;
         let base = store.read().expect("memory is readable");
-        let mut txn =
-            Txn::new(&base, index, now_ms, SEED, Limits::default()).expect("memory is readable");
+        let mut txn = begin(&base, index, now_ms);
         txn.select(db);
         let reply = command::run_write(spec, &call, &mut txn).expect("memory is readable");
         db = txn.db();
         let changes = txn.finish();
         drop(base);
         assert!(!reply.is_error() || changes.is_empty(), "{args:?}");
-        let mark = Mark {
-            index,
-            ..Mark::default()
-        };
-        store
-            .write(changes.layer, &mark)
-            .expect("memory is writable");
+        store.write(changes.layer, &mark(index)).unwrap();
         reply
     })
 }
@@ -91,8 +90,7 @@ fn run_in_one_transaction(script: &Script) -> Script {
     let store = Store::new(Arc::new(MemoryEngine::new()));
     let base = store.read().expect("memory is readable");
     let (mut index, mut now_ms) = (1, START_MS);
-    let mut txn =
-        Txn::new(&base, index, now_ms, SEED, Limits::default()).expect("memory is readable");
+    let mut txn = begin(&base, index, now_ms);
     script.run(&mut |step| {
         let args = match step {
             Step::Advance(duration) => {
@@ -228,10 +226,8 @@ fn refusing(_: &Call<'_>, txn: &mut Txn<'_>) -> Result<Reply, command::Failure> 
 
 #[test]
 fn a_panicking_or_failing_command_is_rolled_back() {
-    let store = Store::new(Arc::new(MemoryEngine::new()));
-    let base = store.read().expect("memory is readable");
-    let mut txn =
-        Txn::new(&base, 1, START_MS, SEED, Limits::default()).expect("memory is readable");
+    let base = MemoryEngine::new();
+    let mut txn = begin(&base, 1, START_MS);
     let call = Call::new(&[b"broken"], SEED);
     for (spec, text) in [
         (Spec::write("broken", 1, broken), "ERR internal error"),
@@ -352,28 +348,20 @@ const WORDS: &[&str] = &[
     "PATTERN",
 ];
 
-fn rows() -> Vec<&'static Spec> {
-    TABLE
-        .iter()
-        .flat_map(|spec| std::iter::once(spec).chain(spec.subcommands))
-        .collect()
-}
-
 proptest::proptest! {
     /// No input makes a command panic, and a refused command changes nothing.
     #[test]
     fn random_arguments_never_cause_a_panic_or_partial_write(
         calls in proptest::collection::vec(
-            (0..rows().len(), proptest::collection::vec(0..WORDS.len(), 0..7)),
+            (0..command::all().count(), proptest::collection::vec(0..WORDS.len(), 0..7)),
             1..40,
         )
     ) {
-        let store = Store::new(Arc::new(MemoryEngine::new()));
-        let base = store.read().expect("memory is readable");
-        let mut txn =
-            Txn::new(&base, 1, START_MS, SEED, Limits::default()).expect("memory is readable");
+        let base = MemoryEngine::new();
+        let mut txn = begin(&base, 1, START_MS);
         for (row, words) in calls {
-            let mut args: Vec<&[u8]> = rows()[row].name.split('|').map(str::as_bytes).collect();
+            let name = command::all().nth(row).unwrap().name;
+            let mut args: Vec<&[u8]> = name.split('|').map(str::as_bytes).collect();
             args.extend(words.iter().map(|word| WORDS[*word].as_bytes()));
             let Ok(spec) = prepared(&args) else { continue };
             let before = txn.view().digest().expect("memory is readable");
@@ -390,18 +378,10 @@ proptest::proptest! {
 
 #[test]
 fn an_oversized_reply_is_an_error_and_rolls_back_its_command() {
-    let store = Store::new(Arc::new(MemoryEngine::new()));
-    let base = store.read().expect("memory is readable");
-    let mut txn =
-        Txn::new(&base, 1, START_MS, SEED, Limits::default()).expect("memory is readable");
+    let mut client = TestClient::new();
     let mut run = |line: &str, room: usize| {
-        let args: Vec<&[u8]> = line.split(' ').map(str::as_bytes).collect();
-        let call = Call {
-            room,
-            ..Call::new(&args, SEED)
-        };
-        let spec = command::lookup(&args).expect("a known command");
-        command::run_write(spec, &call, &mut txn).expect("memory is readable")
+        client.room = room;
+        client.run(line)
     };
     let value = "v".repeat(500);
     assert_eq!(run(&format!("SET a {value}"), 1000), Reply::Ok);

@@ -22,12 +22,6 @@ fn packed(elements: &[&str]) -> Vec<u8> {
     bytes
 }
 
-fn at_level(level: u16) -> TestClient {
-    let mut client = TestClient::new();
-    client.level = level;
-    client
-}
-
 /// A line for each key's items, refusal and warning; the last one may be an error.
 fn read_file(version: u16, records: &[&[u8]]) -> Vec<String> {
     let checksum = &[0; 8][..if version < 5 { 0 } else { 8 }];
@@ -108,7 +102,7 @@ fn rare_encodings_are_restored_from_their_level_on() {
     ] {
         let (payload, mut built) = (seal(body.clone(), 12), TestClient::new());
         commands.iter().for_each(|line| _ = built.run(line));
-        let mut restored = at_level(REDIS_8_LEVEL - 1);
+        let mut restored = TestClient::at_level(REDIS_8_LEVEL - 1);
         let refusal = format!(
             "ERR Bad data format: type {} of RDB version 12 is not supported",
             body[0]
@@ -142,7 +136,7 @@ fn invalid_values_in_rare_encodings_are_refused() {
             [b"\x1d\0", &packed(&["a"])[..], &packed(&["7", "1", "2"])].concat(),
         ),
     ] {
-        let reply = restore(&mut at_level(REDIS_8_LEVEL), &seal(body, 15));
+        let reply = restore(&mut TestClient::at_level(REDIS_8_LEVEL), &seal(body, 15));
         assert_eq!(reply, malformed(), "{what}");
     }
 }
@@ -150,8 +144,11 @@ fn invalid_values_in_rare_encodings_are_refused() {
 #[test]
 fn a_payload_may_omit_its_checksum_from_the_level_on() {
     let payload = b"\0\x01a\x0f\0\0\0\0\0\0\0\0\0";
-    assert!(restore(&mut at_level(REDIS_8_LEVEL - 1), payload).is_error());
-    assert_eq!(restore(&mut at_level(REDIS_8_LEVEL), payload), Reply::Ok);
+    assert!(restore(&mut TestClient::at_level(REDIS_8_LEVEL - 1), payload).is_error());
+    assert_eq!(
+        restore(&mut TestClient::at_level(REDIS_8_LEVEL), payload),
+        Reply::Ok
+    );
 }
 
 #[test]
@@ -193,7 +190,7 @@ fn types_that_kvd_lacks_are_named() {
 
 #[test]
 fn a_wrong_stream_length_is_corrected_with_a_warning() {
-    let mut client = at_level(REDIS_8_LEVEL);
+    let mut client = TestClient::at_level(REDIS_8_LEVEL);
     client.run("XADD k 1 a b");
     client.run("XADD k 2 a b");
     let (expected, payload) = (contents(&mut client), dump(&mut client));
@@ -222,7 +219,7 @@ fn the_tokens_of_producers_are_restored_from_their_level_on() {
         (REDIS_8_LEVEL - 1, "1000000-0"),
         (REDIS_8_LEVEL, "999999-0"),
     ] {
-        let mut client = at_level(level);
+        let mut client = TestClient::at_level(level);
         assert_eq!(restore(&mut client, &seal(body.to_vec(), 13)), Reply::Ok);
         assert_eq!(client.run("XADD k IDMP p t * a b"), Reply::bulk(id));
     }

@@ -46,8 +46,7 @@ fn replies_are_the_same_at_every_level_and_version() {
 
 #[test]
 fn other_types_are_refused_below_their_level() {
-    let mut client = TestClient::new();
-    client.level = 2;
+    let mut client = TestClient::at_level(2);
     for number in 1..=u8::MAX {
         let reply = restore(&mut client, &seal(vec![number, 1, 1, b'a'], 10));
         assert_eq!(

@@ -22,115 +22,37 @@ fn error_of(stream: &[u8], authenticated: bool) -> String {
 #[test]
 fn errors_have_redis_texts() {
     let long = |start: &str| [start.as_bytes(), &vec![b'1'; 65 * 1024]].concat();
-    let table: Vec<(Vec<u8>, bool, &str)> = vec![
-        (
-            b"*a\r\n".to_vec(),
-            true,
-            "Protocol error: invalid multibulk length",
-        ),
-        (
-            b"*\r\n".to_vec(),
-            true,
-            "Protocol error: invalid multibulk length",
-        ),
-        (
-            b"*+1\r\n".to_vec(),
-            true,
-            "Protocol error: invalid multibulk length",
-        ),
-        (
-            b"*01\r\n".to_vec(),
-            true,
-            "Protocol error: invalid multibulk length",
-        ),
-        (
-            b"*1048577\r\n".to_vec(),
-            true,
-            "Protocol error: invalid multibulk length",
-        ),
-        (
-            b"*99999999999999999999\r\n".to_vec(),
-            true,
-            "Protocol error: invalid multibulk length",
-        ),
-        (
-            b"*11\r\n".to_vec(),
-            false,
-            "Protocol error: unauthenticated multibulk length",
-        ),
-        (b"*10\r\n".to_vec(), false, "none"),
-        (
-            b"*1\r\n$16385\r\n".to_vec(),
-            false,
-            "Protocol error: unauthenticated bulk length",
-        ),
-        (b"*1\r\n$16384\r\n".to_vec(), false, "none"),
-        (
-            b"*1\r\n$-1\r\n".to_vec(),
-            true,
-            "Protocol error: invalid bulk length",
-        ),
-        (
-            b"*1\r\n$x\r\n".to_vec(),
-            true,
-            "Protocol error: invalid bulk length",
-        ),
-        (
-            b"*1\r\n$536870913\r\n".to_vec(),
-            true,
-            "Protocol error: invalid bulk length",
-        ),
-        (b"*1\r\n$536870912\r\n".to_vec(), true, "none"),
-        (
-            b"*1\r\n:5\r\n".to_vec(),
-            true,
-            "Protocol error: expected '$', got ':'",
-        ),
-        (
-            b"*1\r\n\r\n".to_vec(),
-            true,
-            "Protocol error: expected '$', got ' '",
-        ),
-        (
-            b"*1\r\n\xff5\r\n".to_vec(),
-            true,
-            "Protocol error: expected '$', got '?'",
-        ),
-        (
-            long("*"),
-            true,
-            "Protocol error: too big mbulk count string",
-        ),
-        (
-            long("*1\r\n$"),
-            true,
-            "Protocol error: too big bulk count string",
-        ),
-        (
-            long("PING "),
-            true,
-            "Protocol error: too big inline request",
-        ),
-        (
-            b"GET \"a\r\n".to_vec(),
-            true,
-            "Protocol error: unbalanced quotes in request",
-        ),
-        (
-            b"GET \"a\"b\r\n".to_vec(),
-            true,
-            "Protocol error: unbalanced quotes in request",
-        ),
-        (
-            b"GET 'a\r\n".to_vec(),
-            true,
-            "Protocol error: unbalanced quotes in request",
-        ),
+    let refuses = |authenticated, text: &str, streams: &[&[u8]]| {
+        for stream in streams {
+            let shown = stream[..stream.len().min(40)].escape_ascii();
+            let expected = format!("Protocol error: {text}");
+            assert_eq!(error_of(stream, authenticated), expected, "{shown}");
+        }
+    };
+    let counts: [&[u8]; 6] = [
+        b"*a\r\n",
+        b"*\r\n",
+        b"*+1\r\n",
+        b"*01\r\n",
+        b"*1048577\r\n",
+        b"*99999999999999999999\r\n",
     ];
-    for (stream, authenticated, text) in table {
-        let shown = String::from_utf8_lossy(&stream[..stream.len().min(40)]).into_owned();
-        assert_eq!(error_of(&stream, authenticated), text, "{shown:?}");
-    }
+    refuses(true, "invalid multibulk length", &counts);
+    refuses(false, "unauthenticated multibulk length", &[b"*11\r\n"]);
+    assert_eq!(error_of(b"*10\r\n", false), "none");
+    refuses(false, "unauthenticated bulk length", &[b"*1\r\n$16385\r\n"]);
+    assert_eq!(error_of(b"*1\r\n$16384\r\n", false), "none");
+    let lengths: [&[u8]; 3] = [b"*1\r\n$-1\r\n", b"*1\r\n$x\r\n", b"*1\r\n$536870913\r\n"];
+    refuses(true, "invalid bulk length", &lengths);
+    assert_eq!(error_of(b"*1\r\n$536870912\r\n", true), "none");
+    refuses(true, "expected '$', got ':'", &[b"*1\r\n:5\r\n"]);
+    refuses(true, "expected '$', got ' '", &[b"*1\r\n\r\n"]);
+    refuses(true, "expected '$', got '?'", &[b"*1\r\n\xff5\r\n"]);
+    refuses(true, "too big mbulk count string", &[&long("*")]);
+    refuses(true, "too big bulk count string", &[&long("*1\r\n$")]);
+    refuses(true, "too big inline request", &[&long("PING ")]);
+    let quotes: [&[u8]; 3] = [b"GET \"a\r\n", b"GET \"a\"b\r\n", b"GET 'a\r\n"];
+    refuses(true, "unbalanced quotes in request", &quotes);
     assert_eq!(
         ProtocolError::InvalidBulkLength.to_reply(),
         crate::resp::Reply::error("ERR Protocol error: invalid bulk length")

@@ -3,13 +3,9 @@
 use std::time::Duration;
 
 use super::*;
-use crate::command::test_client::TestClient;
+use crate::command::test_client::{TestClient, words};
 use crate::command::too_long;
 use crate::keyspace::types::stream::NAME_BYTES_MAX;
-
-fn words(line: &str) -> Vec<&[u8]> {
-    line.split(' ').map(str::as_bytes).collect()
-}
 
 /// The stream `s` with ids from 1 to `len`, and the group `g` that has read nothing.
 fn client_with(len: u64) -> TestClient {

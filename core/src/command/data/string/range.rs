@@ -141,25 +141,3 @@ fn setrange(call: &Call<'_>, txn: &mut Txn<'_>) -> Answer {
     }
     write_at(txn, key, at, patch, "setrange")
 }
-
-#[cfg(test)]
-mod tests {
-    fn range(value: &[u8], start: i64, end: i64) -> &[u8] {
-        &value[super::byte_range(start, end, value.len())]
-    }
-
-    #[test]
-    fn range_takes_negative_positions_from_the_end() {
-        let value = b"This is a string";
-        assert_eq!(range(value, 0, 3), b"This");
-        assert_eq!(range(value, -3, -1), b"ing");
-        assert_eq!(range(value, 0, -1), value);
-        assert_eq!(range(value, 10, 100), b"string");
-        assert_eq!(range(value, -100, 3), b"This");
-        assert_eq!(range(value, 3, -100), b"");
-        assert_eq!(range(value, -1, -5), b"");
-        assert_eq!(range(b"", 0, -1), b"");
-        assert_eq!(range(value, i64::MIN, i64::MAX), value);
-        assert_eq!(range(value, i64::MIN, i64::MIN), b"T");
-    }
-}

@@ -2,10 +2,7 @@ use proptest::prelude::*;
 
 use super::users::{decode_user, encode_user};
 use super::*;
-
-fn words(line: &str) -> Vec<&[u8]> {
-    line.split(' ').map(str::as_bytes).collect()
-}
+use crate::command::test_client::words;
 
 #[test]
 fn credentials_are_redacted() {

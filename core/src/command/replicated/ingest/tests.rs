@@ -1,7 +1,7 @@
 //! The steps of an import, with a manual clock.
 
 use super::records::Writer;
-use crate::command::test_client::TestClient;
+use crate::command::test_client::{TestClient, words};
 use crate::keyspace::{Db, Kind};
 use crate::level::{OPERATIONS_LEVEL, REDIS_8_LEVEL};
 use crate::rdb::Item;
@@ -9,8 +9,7 @@ use crate::rdb::file::Key;
 use crate::resp::Reply;
 
 fn importing() -> TestClient {
-    let mut client = TestClient::new();
-    client.level = OPERATIONS_LEVEL;
+    let mut client = TestClient::at_level(OPERATIONS_LEVEL);
     for line in [
         "SET old 1",
         "IMPORT BEGIN t 1 test REPLACE",
@@ -19,10 +18,6 @@ fn importing() -> TestClient {
         assert_eq!(client.run(line), Reply::Ok);
     }
     client
-}
-
-fn words(line: &str) -> Vec<&[u8]> {
-    line.split(' ').map(str::as_bytes).collect()
 }
 
 fn send(client: &mut TestClient, step: &str, records: &Writer) -> Reply {

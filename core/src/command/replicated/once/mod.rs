@@ -431,165 +431,128 @@ fn decode(mut decoder: ReplyDecoder, bytes: &[u8]) -> Option<Reply> {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Arc;
 
     use super::*;
-    use crate::keyspace::Limits;
-    use crate::storage::{Mark, MemoryEngine, Store};
+    use crate::command::test_client::TestClient;
+    use crate::level::FEATURE_LEVEL;
 
-    struct World {
-        store: Store,
-        index: u64,
-        now_ms: u64,
+    fn new_token(client: &mut TestClient) -> String {
+        client.strings("ONCE.TOKEN 10").remove(0)
     }
 
-    impl World {
-        fn new() -> Self {
-            World {
-                store: Store::new(Arc::new(MemoryEngine::new())),
-                index: 0,
-                now_ms: 1_000_000,
-            }
-        }
-
-        fn call(&mut self, request: &str) -> Reply {
-            let args: Vec<&[u8]> = request.split(' ').map(str::as_bytes).collect();
-            self.index += 1;
-            let base = self.store.read().unwrap();
-            let mut txn = Txn::new(&base, self.index, self.now_ms, 7, Limits::default()).unwrap();
-            let spec = command::lookup(&args).unwrap();
-            if let Err(reply) = command::validate(spec, &args, &Limits::default()) {
-                return reply;
-            }
-            let reply = command::run_write(spec, &Call::new(&args, 7), &mut txn).unwrap();
-            let changes = txn.finish();
-            drop(base);
-            let mark = Mark {
-                index: self.index,
-                ..Mark::default()
-            };
-            self.store.write(changes.layer, &mark).unwrap();
-            reply
-        }
-
-        fn token(&mut self) -> String {
-            match self.call("ONCE.TOKEN 10") {
-                Reply::Bulk(name) => String::from_utf8(name.to_vec()).unwrap(),
-                other => panic!("{other:?}"),
-            }
-        }
-
-        fn names(&self) -> usize {
-            let base = self.store.read().unwrap();
-            let view = View::new(&base, self.now_ms, self.now_ms).unwrap();
-            view.systems(PREFIX).unwrap().len()
-        }
+    fn names(client: &mut TestClient) -> usize {
+        client.transact(|txn| txn.view().systems(PREFIX).unwrap().len())
     }
 
     #[test]
     fn a_retried_command_executes_once() {
-        let mut world = World::new();
-        let token = world.token();
+        let mut client = TestClient::at_level(FEATURE_LEVEL);
+        let token = new_token(&mut client);
         for _ in 0..3 {
-            let reply = world.call(&format!("ONCE {token} 1 INCR a"));
+            let reply = client.run(&format!("ONCE {token} 1 INCR a"));
             assert_eq!(reply, Reply::Int(1));
         }
         // Errors are stored too, and are repeated after their cause is gone.
-        world.call("SET text x");
-        let refused = world.call(&format!("ONCE {token} 2 INCR text"));
+        client.run("SET text x");
+        let refused = client.run(&format!("ONCE {token} 2 INCR text"));
         assert!(refused.is_error());
-        world.call("SET text 5");
-        assert_eq!(world.call(&format!("ONCE {token} 2 INCR text")), refused);
+        client.run("SET text 5");
+        assert_eq!(client.run(&format!("ONCE {token} 2 INCR text")), refused);
         assert_eq!(
-            world.call(&format!("ONCE {token} 3 INCR text")),
+            client.run(&format!("ONCE {token} 3 INCR text")),
             Reply::Int(6)
         );
         // Each client has its own token, and stored replies survive FLUSHALL.
-        let other = world.token();
+        let other = new_token(&mut client);
         assert_ne!(token, other);
-        assert_eq!(world.call(&format!("ONCE {other} 1 INCR a")), Reply::Int(2));
-        world.call("FLUSHALL");
-        assert_eq!(world.call(&format!("ONCE {token} 1 INCR a")), Reply::Int(1));
-        assert_eq!(world.call("STRLEN a"), Reply::Int(0));
+        assert_eq!(client.run(&format!("ONCE {other} 1 INCR a")), Reply::Int(2));
+        client.run("FLUSHALL");
+        assert_eq!(client.run(&format!("ONCE {token} 1 INCR a")), Reply::Int(1));
+        assert_eq!(client.run("STRLEN a"), Reply::Int(0));
     }
 
     #[test]
     fn a_stored_reply_that_older_members_cannot_read_does_not_renew_the_token() {
-        let mut world = World::new();
-        let token = world.token();
-        let base = world.store.read().unwrap();
-        let mut txn = Txn::new(&base, 2, world.now_ms + 1, 7, Limits::default()).unwrap();
-        txn.set_system(&reply_key(&token, 1), Some(b"*1\r\n(1.5\r\n"));
-        let before = txn.view().systems(PREFIX).unwrap();
-        let retry = Attempt::begin(token.as_bytes(), b"1", &mut txn).unwrap();
-        let first = Reply::Array(vec![Reply::BigNumber("1.5".to_owned())]);
-        assert_eq!(retry.break_value(), Some(first));
-        assert_eq!(txn.view().systems(PREFIX).unwrap(), before);
+        let mut client = TestClient::at_level(FEATURE_LEVEL);
+        let token = new_token(&mut client);
+        client.now_ms += 1;
+        client.transact(|txn| {
+            txn.set_system(&reply_key(&token, 1), Some(b"*1\r\n(1.5\r\n"));
+            let before = txn.view().systems(PREFIX).unwrap();
+            let retry = Attempt::begin(token.as_bytes(), b"1", txn).unwrap();
+            let first = Reply::Array(vec![Reply::BigNumber("1.5".to_owned())]);
+            assert_eq!(retry.break_value(), Some(first));
+            assert_eq!(txn.view().systems(PREFIX).unwrap(), before);
+        });
     }
 
     #[test]
     fn tokens_in_use_do_not_keep_expired_ones() {
-        let mut world = World::new();
-        let used = [world.token(), world.token(), world.token()];
-        while world.names() < 2 * TOKENS_MAX {
-            world.token();
+        let mut client = TestClient::at_level(FEATURE_LEVEL);
+        let used = [
+            new_token(&mut client),
+            new_token(&mut client),
+            new_token(&mut client),
+        ];
+        while names(&mut client) < 2 * TOKENS_MAX {
+            new_token(&mut client);
         }
-        assert!(world.call("ONCE.TOKEN").is_error());
+        assert!(client.run("ONCE.TOKEN").is_error());
         for n in 1..4 {
-            world.now_ms += 6_000;
+            client.now_ms += 6_000;
             for token in &used {
-                assert_eq!(world.call(&format!("ONCE {token} {n} SET a 1")), Reply::Ok);
+                assert_eq!(client.run(&format!("ONCE {token} {n} SET a 1")), Reply::Ok);
             }
         }
-        world.token();
+        new_token(&mut client);
     }
 
     #[test]
     fn forgotten_sequences_and_unknown_tokens_are_refused() {
-        let mut world = World::new();
-        let token = world.token();
+        let mut client = TestClient::at_level(FEATURE_LEVEL);
+        let token = new_token(&mut client);
         let refused = |reply: Reply, why: &str| {
             assert_eq!(reply.error_prefix(), Some("UNKNOWN"), "{reply:?}");
             assert!(format!("{reply:?}").contains(why), "{reply:?}");
         };
         for sequence in [1, 2, 1025] {
-            let reply = world.call(&format!("ONCE {token} {sequence} INCR a"));
+            let reply = client.run(&format!("ONCE {token} {sequence} INCR a"));
             assert!(!reply.is_error(), "{reply:?}");
         }
         refused(
-            world.call(&format!("ONCE {token} 1 INCR a")),
+            client.run(&format!("ONCE {token} 1 INCR a")),
             "below the window",
         );
         // A new sequence number within the window: pipelined commands may arrive in any order.
-        assert_eq!(world.call(&format!("ONCE {token} 3 INCR a")), Reply::Int(4));
-        assert_eq!(world.call(&format!("ONCE {token} 2 INCR a")), Reply::Int(2));
+        assert_eq!(client.run(&format!("ONCE {token} 3 INCR a")), Reply::Int(4));
+        assert_eq!(client.run(&format!("ONCE {token} 2 INCR a")), Reply::Int(2));
         refused(
-            world.call(&format!("ONCE {:032x} 1 INCR a", 5)),
+            client.run(&format!("ONCE {:032x} 1 INCR a", 5)),
             "not known",
         );
-        world.now_ms += 9_999;
-        assert_eq!(world.call(&format!("ONCE {token} 3 INCR a")), Reply::Int(4));
-        world.now_ms += 10_000;
-        refused(world.call(&format!("ONCE {token} 3 INCR a")), "expired");
-        assert_eq!(world.call("STRLEN a"), Reply::Int(1));
+        client.now_ms += 9_999;
+        assert_eq!(client.run(&format!("ONCE {token} 3 INCR a")), Reply::Int(4));
+        client.now_ms += 10_000;
+        refused(client.run(&format!("ONCE {token} 3 INCR a")), "expired");
+        assert_eq!(client.run("STRLEN a"), Reply::Int(1));
     }
 
     #[test]
     fn expired_tokens_leave_nothing_behind() {
-        let mut world = World::new();
+        let mut client = TestClient::at_level(FEATURE_LEVEL);
         for _ in 0..20 {
-            let token = world.token();
+            let token = new_token(&mut client);
             for sequence in [1, 2, 3000, 2000, 5000] {
-                world.call(&format!("ONCE {token} {sequence} INCR a"));
+                client.run(&format!("ONCE {token} {sequence} INCR a"));
             }
-            world.now_ms += 20_000;
+            client.now_ms += 20_000;
         }
         // At most the last token, its expiry row, and one token whose expiry was checked too early.
-        assert!(world.names() <= 8, "{}", world.names());
+        assert!(names(&mut client) <= 8, "{}", names(&mut client));
         for _ in 0..4 {
-            world.now_ms += 20_000;
-            world.token();
+            client.now_ms += 20_000;
+            new_token(&mut client);
         }
-        assert_eq!(world.names(), 2);
+        assert_eq!(names(&mut client), 2);
     }
 }
