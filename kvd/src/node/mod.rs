@@ -441,7 +441,7 @@ impl Node {
 
     /// From what the node has last heard; `None` without shards.
     pub(crate) fn shards_status(&self) -> Option<ShardsStatus> {
-        self.lifecycle.services()?.shard.last_status()
+        self.lifecycle.services()?.shard_port.last_status()
     }
 
     /// Checks that a linearizable read would succeed now. The error reveals no names or addresses.
@@ -481,7 +481,7 @@ impl Node {
     /// Executes a SHARD command. It goes on if the client disconnects.
     pub(crate) async fn shard(&self, command: shard::Request) -> Reply {
         let shard = match self.serving() {
-            Ok(services) => services.shard.clone(),
+            Ok(services) => services.shard_port.clone(),
             Err(reply) => return reply,
         };
         let work = async move { shard.execute(command).await };

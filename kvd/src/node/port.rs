@@ -65,7 +65,7 @@ impl PeerPort {
 
     async fn answer_shard(&self, from: u128, call: &[u8]) -> Response {
         let shard = match self.lifecycle.serving() {
-            Ok(services) => services.shard.clone(),
+            Ok(services) => services.shard_port.clone(),
             Err(error) => return Response::Reply(error),
         };
         match shard.accept(from, call) {

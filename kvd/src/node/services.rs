@@ -13,7 +13,7 @@ use super::peer::publish::Publisher;
 use super::read::Barrier;
 use super::report::health::Reporter;
 use super::setup::{NodeMetrics, SharedDir};
-use super::shards::ShardNode;
+use super::shards::{Mover, ShardNode, ShardPort};
 use super::time::Timekeeper;
 use super::time::ticks::Ticker;
 use super::upkeep::archive::Archiver;
@@ -95,6 +95,8 @@ pub(super) struct Services {
     pub(super) archiver: Option<Arc<Archiver>>,
     pub(super) reporter: Arc<Reporter>,
     pub(super) shard: Arc<ShardNode>,
+    pub(super) mover: Arc<Mover>,
+    pub(super) shard_port: Arc<ShardPort>,
 }
 
 impl Services {
@@ -191,8 +193,14 @@ impl Services {
             levels.clone(),
             routing.clone(),
             access.clone(),
-            metrics.clone(),
             addrs.clone(),
+        ));
+        let mover = Arc::new(Mover::new(core.clone(), routing.clone(), shard.clone()));
+        let shard_port = Arc::new(ShardPort::new(
+            core.clone(),
+            shard.clone(),
+            mover.clone(),
+            metrics.clone(),
             dir.clone(),
         ));
         Services {
@@ -213,6 +221,8 @@ impl Services {
             archiver,
             reporter,
             shard,
+            mover,
+            shard_port,
         }
     }
 }

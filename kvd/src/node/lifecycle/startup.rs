@@ -125,6 +125,7 @@ impl Lifecycle {
             // Pub/Sub must not load the Raft thread.
             self.spawn_io(services.publisher.clone().run()),
             self.spawn_io(services.shard.clone().run()),
+            self.spawn_io(services.mover.clone().run()),
             self.spawn(self.clone().watch_raft(core.clone())),
             self.spawn(self.clone().announce(services.announcer.clone())),
         ];

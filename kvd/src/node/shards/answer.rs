@@ -12,10 +12,10 @@ use kvd_core::shards::{self, Copier, Definitions, MoveId, Shard, Step, Stock, li
 use tokio::time::timeout;
 
 use super::link::{Call, Capacity, Contents, DefaultLogin, Depth, Description, Question, Standing};
-use super::{Outcome, ShardNode, reason, refusal};
+use super::{Outcome, ShardNode, ShardPort, reason, refusal};
 use crate::routing::{Report, Table};
 
-impl ShardNode {
+impl ShardPort {
     /// The work that answers a call; `None` if the call is refused. `from` is the cluster id that the
     /// caller has presented in its handshake.
     pub(in crate::node) fn accept(
@@ -24,7 +24,7 @@ impl ShardNode {
         call: &[u8],
     ) -> Option<impl Future<Output = Outcome<Reply>> + use<>> {
         let is_command = |call: &Call| matches!(call, Call::Command(_));
-        let call = Call::decode(call).filter(|call| !is_command(call) || self.leads())?;
+        let call = Call::decode(call).filter(|call| !is_command(call) || self.shard.leads())?;
         Some(async move {
             match call {
                 Call::Describe(question) => {
@@ -32,18 +32,18 @@ impl ShardNode {
                     Ok(Reply::Bulk(description.encode().into()))
                 }
                 Call::FetchDefinitions => {
-                    self.catch_up().await?;
+                    self.shard.catch_up().await?;
                     Ok(Reply::Bulk(
-                        self.read(Definitions::read).await?.encode().into(),
+                        self.shard.read(Definitions::read).await?.encode().into(),
                     ))
                 }
                 Call::Step(to, step, digest) if to == self.core.cluster => {
-                    self.take_step(from, step, digest).await
+                    self.shard.take_step(from, step, digest).await
                 }
                 Call::Displace(to, id, map)
                     if to == self.core.cluster && map.of_cluster(from).is_some() =>
                 {
-                    self.be_displaced(id, map).await.map(|()| Reply::Ok)
+                    self.shard.be_displaced(id, map).await.map(|()| Reply::Ok)
                 }
                 Call::Command(command) if from == self.core.cluster => {
                     self.execute_here(command).await
@@ -56,19 +56,19 @@ impl ShardNode {
     async fn answer(&self, from: u128, question: Question) -> Outcome<Description> {
         let patience = self.core.peer_timeout() * 3 / 4;
         if let Some(map) = &question.map {
-            drop(timeout(patience, self.learn(from, map)).await);
+            drop(timeout(patience, self.shard.learn(from, map)).await);
         }
         if question.depth == Depth::Current {
-            drop(timeout(patience / 2, self.look_at_fence_again(from)).await);
+            drop(timeout(patience / 2, self.shard.look_at_fence_again(from)).await);
         }
         let time_ms = match question.depth {
             Depth::Local => None,
-            _ => timeout(patience, self.catch_up())
+            _ => timeout(patience, self.shard.catch_up())
                 .await
                 .ok()
                 .and_then(Result::ok),
         };
-        let table = self.routing().table();
+        let table = self.shard.routing().table();
         let state = table.as_ref().map(|table| &table.state);
         let mut report = self.report();
         let is_copy = table.as_ref().is_some_and(|table| {
@@ -76,16 +76,16 @@ impl ShardNode {
         });
         let (mut capacity, mut contents, mut stock) = (None, None, None);
         if let Some(time_ms) = time_ms {
-            report.keys = self.count_keys().await;
-            capacity = Some(self.capacity(time_ms).await?);
+            report.keys = self.shard.count_keys().await;
+            capacity = Some(self.shard.capacity(time_ms).await?);
             if question.depth == Depth::Full {
-                (contents, stock) = Some(self.contents(is_copy).await?).unzip();
+                (contents, stock) = Some(self.shard.contents(is_copy).await?).unzip();
             }
         }
         let differs = report.fingerprint != question.fingerprint;
         Ok(Description {
             report,
-            members: self.members(&[]),
+            members: self.shard.members(&[]),
             place: state.map(|state| (state.map.id, state.own().id)),
             is_copy,
             map: state.filter(|_| differs).map(|state| state.map.clone()),
@@ -95,12 +95,33 @@ impl ShardNode {
                 level: self.core.feature_level().into(),
                 fence: (table.as_ref().and_then(|it| it.fence.as_ref()))
                     .map(|it| reason(it).into()),
-                has_heard_all: self.routing().has_heard_all(),
+                has_heard_all: self.shard.routing().has_heard_all(),
                 stock,
             })),
         })
     }
 
+    /// What this node knows without waiting. Its count of keys is up to a second old.
+    pub(super) fn report(&self) -> Report {
+        let (status, table) = (self.core.status(), self.shard.routing().table());
+        let state = table.as_ref().map(|table| &table.state);
+        let down = status.members.iter().filter(|member| member.is_down);
+        let gauges = self.metrics.clients.gauges.lock();
+        Report {
+            cluster: status.cluster,
+            reporter: status.id,
+            leader: status.leader,
+            term: status.term,
+            down: down.map(|member| member.id).collect(),
+            keys: gauges.expect("no panic while held").keys,
+            moving: (state.and_then(|state| state.moving()))
+                .map(|(phase, range, details)| (phase, (range, details.peer))),
+            fingerprint: table.map_or(0, |table| table.fingerprint),
+        }
+    }
+}
+
+impl ShardNode {
     /// A replacement calls every shard once it serves, and their status must not call it fenced
     /// after that.
     async fn look_at_fence_again(&self, cluster: u128) {
@@ -132,6 +153,26 @@ impl ShardNode {
         })
     }
 
+    /// Checks that another cluster can store whatever this one may hold.
+    pub(super) fn check_capacity(&self, theirs: &Capacity) -> Result<(), String> {
+        let (level, limits) = (
+            self.core.feature_level(),
+            self.core.settings.limits.keyspace(),
+        );
+        if theirs.level < level.into() {
+            return Err(format!(
+                "it is too old: its feature level is {}, and this shard's is {level}",
+                theirs.level
+            ));
+        }
+        match theirs.key_bytes_max < limits.key_bytes_max
+            || theirs.value_bytes_max < limits.value_bytes_max
+        {
+            true => Err("its max-entry-bytes is lower than this shard's".to_owned()),
+            false => Ok(()),
+        }
+    }
+
     async fn contents(&self, is_copy: bool) -> Outcome<(Contents, Stock)> {
         let read = self.read(move |view| {
             let (holdings, brought) = Stock::brought(view, false)?;
@@ -159,25 +200,6 @@ impl ShardNode {
         DefaultLogin {
             requirepass: self.access.requirepass_digest(),
             is_stored: self.access.stores_default_user(),
-        }
-    }
-
-    /// What this node knows without waiting. Its count of keys is up to a second old.
-    pub(super) fn report(&self) -> Report {
-        let (status, table) = (self.core.status(), self.routing().table());
-        let state = table.as_ref().map(|table| &table.state);
-        let down = status.members.iter().filter(|member| member.is_down);
-        let gauges = self.metrics.clients.gauges.lock();
-        Report {
-            cluster: status.cluster,
-            reporter: status.id,
-            leader: status.leader,
-            term: status.term,
-            down: down.map(|member| member.id).collect(),
-            keys: gauges.expect("no panic while held").keys,
-            moving: (state.and_then(|state| state.moving()))
-                .map(|(phase, range, details)| (phase, (range, details.peer))),
-            fingerprint: table.map_or(0, |table| table.fingerprint),
         }
     }
 

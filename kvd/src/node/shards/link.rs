@@ -22,6 +22,9 @@ use crate::node::peer::{Request, Response};
 use crate::raft::transport::{CallError, RefusalCode};
 use crate::routing::Report;
 
+/// The least speed of a copy that is assumed, in cost per second.
+pub(super) const RATE_MIN: u64 = 1 << 20;
+
 #[derive(Debug, Clone, PartialEq)]
 pub(super) enum Call {
     /// The reply is an encoded [`Description`].
@@ -224,6 +227,12 @@ impl Question {
 }
 
 impl ShardNode {
+    /// How long the target may take for a step on this much data, while writers wait.
+    pub(super) fn patience(&self, cost: u64) -> Duration {
+        (self.core.settings.hold / 2).max(self.core.peer_timeout())
+            + Duration::from_secs_f64(cost as f64 / RATE_MIN as f64)
+    }
+
     /// Sends an encoded request to whichever node is at `addr`. The error says why there is no reply.
     async fn call(&self, addr: &str, request: Bytes, patience: Duration) -> Result<Reply, String> {
         match self.core.peers.call(0, addr, request, patience).await {

@@ -8,38 +8,33 @@ mod answer;
 mod gossip;
 mod link;
 mod mover;
+mod port;
 mod remove;
 mod replace;
-mod settle;
 mod status;
 mod survey;
-mod target;
 mod witness;
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use kvd_core::command::Failure;
-use kvd_core::command::session::shard::Request as Command;
 use kvd_core::keyspace::View;
 use kvd_core::resp::Reply;
 use kvd_core::shards::wire::Wire as _;
-use kvd_core::shards::{Member, Step};
-use tokio::time::{Instant, sleep, timeout};
+use kvd_core::shards::{Chunk, Copier, Member, Step};
+use tokio::time::{Instant, timeout};
 
-use self::link::Call;
 pub(super) use self::link::fuzz_calls;
-use self::mover::Mover;
-use super::core::{AskError, Core, Leadership};
+pub(super) use self::mover::Mover;
+pub(super) use self::port::ShardPort;
+use super::core::{Core, Leadership};
 use super::membership::feature_level::Levels;
-use super::peer::Response;
 use super::peer::client_addrs::ClientAddrs;
 use super::read::Barrier;
-use super::setup::{NodeMetrics, SharedDir};
 use super::types::ReadLevel;
 use super::write::Proposer;
 use crate::access::Access;
-use crate::data_dir::Addresses;
 use crate::raft::apply::batch::META_SHARD;
 use crate::raft::apply::position::Position;
 use crate::raft::entry::GroupBuilder;
@@ -52,8 +47,8 @@ const RETRY_AFTER: Duration = Duration::from_millis(20);
 /// How long a step may wait behind scripts, and for a node that has been taken out of service.
 const STEP_TIME_MAX: Duration = Duration::from_secs(120);
 
-/// How long a follower waits for its leader's reply. The transport detects a dead leader sooner.
-const COMMAND_TIME_MAX: Duration = Duration::from_secs(24 * 3600);
+/// The size of one entry of the copy. The target's own writers wait behind it.
+const CHUNK_BYTES: usize = 256 << 10;
 
 /// `Err` is the reply for the client.
 type Outcome<T = ()> = Result<T, Reply>;
@@ -70,7 +65,7 @@ fn reason(error: &Reply) -> &str {
     }
 }
 
-/// This member, in its role for the shard.
+/// This member, in its role for the shard: it commits steps, and keeps in touch with the other shards.
 pub(super) struct ShardNode {
     core: Arc<Core>,
     barrier: Arc<Barrier>,
@@ -78,14 +73,10 @@ pub(super) struct ShardNode {
     levels: Arc<Levels>,
     routing: Arc<Routing>,
     access: Arc<Access>,
-    metrics: Arc<NodeMetrics>,
     addrs: Arc<ClientAddrs>,
-    dir: SharedDir,
-    mover: Mover,
 }
 
 impl ShardNode {
-    #[expect(clippy::too_many_arguments, reason = "it names what it needs")]
     pub(super) fn new(
         core: Arc<Core>,
         barrier: Arc<Barrier>,
@@ -93,9 +84,7 @@ impl ShardNode {
         levels: Arc<Levels>,
         routing: Arc<Routing>,
         access: Arc<Access>,
-        metrics: Arc<NodeMetrics>,
         addrs: Arc<ClientAddrs>,
-        dir: SharedDir,
     ) -> Self {
         ShardNode {
             core,
@@ -104,10 +93,7 @@ impl ShardNode {
             levels,
             routing,
             access,
-            metrics,
             addrs,
-            dir,
-            mover: Mover::default(),
         }
     }
 
@@ -123,7 +109,6 @@ impl ShardNode {
             tokio::join!(
                 Box::pin(self.check_start()),
                 Box::pin(self.gossip()),
-                Box::pin(self.run_settling()),
                 Box::pin(self.record_fences()),
             );
         }
@@ -133,54 +118,8 @@ impl ShardNode {
         &self.routing
     }
 
-    /// The addresses of this node that its cluster has recorded.
-    fn recorded_addresses(&self) -> Option<Addresses> {
-        self.dir.identity().addresses
-    }
-
     fn leads(&self) -> bool {
         matches!(self.core.leadership(), Leadership::Mine { .. })
-    }
-
-    /// Passes a command on to the leader, unless any member can answer it.
-    pub(super) async fn execute(&self, command: Command) -> Outcome<Reply> {
-        let is_local = command == Command::Status;
-        let deadline = Instant::now() + self.core.settings.hold;
-        while !is_local && !self.leads() {
-            if let Some((id, leader)) = self.core.other_leader() {
-                let request = Call::Command(command.clone()).into_request();
-                let late = Instant::now() + COMMAND_TIME_MAX;
-                match self.core.ask(id, &leader, &request, late).await {
-                    Ok(Response::Reply(reply)) => {
-                        // The client's next command may be a local read of what has changed.
-                        drop(timeout(self.core.peer_timeout(), self.catch_up()).await);
-                        return Ok(reply);
-                    }
-                    Ok(Response::Refused) | Err(AskError::NotSent) => {}
-                    _ => return Err(outcome::answer_lost()),
-                }
-            }
-            if Instant::now() >= deadline {
-                return Err(outcome::cluster_down());
-            }
-            sleep(RETRY_AFTER).await;
-        }
-        self.execute_here(command).await
-    }
-
-    async fn execute_here(&self, command: Command) -> Outcome<Reply> {
-        match command {
-            Command::Status => Ok(Reply::text(self.fresh_status().await.to_json())),
-            Command::Sync => self.sync_command().await,
-            Command::Add(addition) => self.add(addition).await,
-            Command::Move(request) if request.is_check => self.check_move(request).await,
-            Command::Move(request) => self.move_slots(request).await,
-            Command::Measure(range) => self.measure(range).await,
-            Command::Remove(name) => Box::pin(self.remove(&name)).await,
-            Command::Replace(replacement) => Box::pin(self.replace(replacement)).await,
-            Command::Claim(range) => self.claim(range).await,
-            Command::Reserve(token, time_ms) => self.reserve(token, time_ms).await,
-        }
     }
 
     /// Waits until this node has applied every acknowledged entry. Returns the leader's time.
@@ -238,6 +177,23 @@ impl ShardNode {
             None => {}
         }
         refusal("ERR internal error")
+    }
+
+    async fn next_chunk(&self, mut copier: Copier) -> Outcome<(Copier, Option<Chunk>)> {
+        self.read(move |view| copier.next(view, CHUNK_BYTES).map(|chunk| (copier, chunk)))
+            .await
+    }
+
+    /// Deletes the records that a move has left, in bounded entries.
+    async fn discard_leftovers(&self) -> Outcome {
+        while self
+            .routing()
+            .table()
+            .is_some_and(|it| it.state.has_leftovers())
+        {
+            self.commit(&Step::Discard).await?;
+        }
+        Ok(())
     }
 
     /// This cluster's members. For one that is down, the addresses in `known` are the better ones.

@@ -8,17 +8,14 @@ use kvd_core::level::{EMPTY_REPLACEMENT_LEVEL, HISTORY_LEVEL};
 use kvd_core::resp::Reply;
 use kvd_core::shards::{Conflict, Definitions, Holdings, Map, Plan, Shard, ShardId, Step, Stock};
 use kvd_core::shards::{ShardState, Succession, is_importing, joined, show_ranges};
-use tokio::time::{Instant, sleep};
 
 use super::link::{Depth, Question};
 use super::survey::{Others, Survey, as_running};
-use super::{Outcome, RETRY_AFTER, ShardNode, reason, refusal};
+use super::{Outcome, ShardNode, reason, refusal};
 use crate::routing::Table;
 
 impl ShardNode {
     pub(super) async fn replace(&self, request: Replacement) -> Outcome<Reply> {
-        self.await_own_addresses().await?;
-        let _one = self.mover.replacing.lock().await;
         self.catch_up().await?;
         self.await_check().await?;
         let (table, cluster) = (self.routing().shared(), self.core.cluster);
@@ -191,18 +188,6 @@ impl ShardNode {
                 "TRYAGAIN cannot get the users from {addr}: {cause}"
             )),
         }
-    }
-
-    /// A restored node has the default addresses in its membership until it has announced its own.
-    async fn await_own_addresses(&self) -> Outcome {
-        let deadline = Instant::now() + self.core.settings.hold;
-        while self.recorded_addresses() != Some(self.core.settings.addresses()) {
-            if Instant::now() >= deadline {
-                return refusal("TRYAGAIN this node has not announced its addresses yet");
-            }
-            sleep(RETRY_AFTER).await;
-        }
-        Ok(())
     }
 }
 

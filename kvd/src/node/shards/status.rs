@@ -5,25 +5,25 @@ use kvd_core::keyspace::SlotRange;
 use kvd_core::shards::{Map, Shard};
 
 use super::link::{Depth, Question};
-use super::{ShardNode, reason};
+use super::{ShardPort, reason};
 use crate::metrics::shards::{MoveStatus, ShardMember, ShardStatus, ShardsStatus, Slots};
 use crate::routing::{Report, Sighting};
 
 /// The name that a cluster gets when a second shard is added.
 pub(super) const FIRST_NAME: &str = "shard0";
 
-impl ShardNode {
+impl ShardPort {
     /// From what the node has last heard; `None` without shards.
     pub(in crate::node) fn last_status(&self) -> Option<ShardsStatus> {
-        self.routing().shared()?;
+        self.shard.routing().shared()?;
         Some(self.status(self.report()))
     }
 
     /// Asks every shard first.
     pub(super) async fn fresh_status(&self) -> ShardsStatus {
-        let caught_up = tokio::time::timeout(self.core.peer_timeout(), self.catch_up());
+        let caught_up = tokio::time::timeout(self.core.peer_timeout(), self.shard.catch_up());
         drop(caught_up.await);
-        if let Some(table) = self.routing().shared() {
+        if let Some(table) = self.shard.routing().shared() {
             let question = Question {
                 fingerprint: table.fingerprint,
                 ..Question::bare(Depth::Current)
@@ -32,21 +32,21 @@ impl ShardNode {
                 table
                     .state
                     .others()
-                    .map(|shard| self.sight(shard, &question)),
+                    .map(|shard| self.shard.sight(shard, &question)),
             )
             .await;
         }
         let down = self.core.leaders_absent(&self.core.status()).await;
         let report = self.report();
         self.status(Report {
-            keys: self.count_keys().await,
+            keys: self.shard.count_keys().await,
             down: down.unwrap_or(report.down.clone()),
             ..report
         })
     }
 
     fn status(&self, report: Report) -> ShardsStatus {
-        let table = self.routing().table();
+        let table = self.shard.routing().table();
         let table =
             table.filter(|it| it.state.is_shared() || !it.state.is_copy_in(self.core.cluster));
         let alone = Shard {
@@ -76,7 +76,7 @@ impl ShardNode {
             true => {
                 let current = Shard {
                     cluster: self.core.cluster,
-                    members: self.members(&shard.members),
+                    members: self.shard.members(&shard.members),
                     ..shard.clone()
                 };
                 let sighting = Sighting {
@@ -86,7 +86,7 @@ impl ShardNode {
                 };
                 describe(map, &current, Some(sighting))
             }
-            false => describe(map, shard, self.routing().sighting(shard)),
+            false => describe(map, shard, self.shard.routing().sighting(shard)),
         };
         let mut shards = Vec::from_iter(map.live().map(describe));
         // So that shard10 follows shard9.

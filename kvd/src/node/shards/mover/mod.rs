@@ -1,19 +1,25 @@
 //! Leads a move from its source.
 
-use std::sync::Mutex;
+mod settle;
+mod target;
+
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use kvd_core::command::session::shard::MoveRequest;
 use kvd_core::keyspace::SlotRange;
 use kvd_core::keyspace::transfer::Size;
 use kvd_core::resp::Reply;
-use kvd_core::shards::{Chunk, Copier, MoveId, Shard, Step, libraries_digest, survey};
+use kvd_core::shards::{Copier, MoveId, Shard, Step, libraries_digest, survey};
 use tokio::time::{Instant, timeout};
 
-use super::target::check_room;
+use self::target::check_room;
+use super::link::RATE_MIN;
 use super::{Outcome, ShardNode, fields, reason, refusal};
+use crate::node::core::Core;
+use crate::routing::Routing;
 
 /// How long a move should hold its writers.
 const MOVE_TIME: Duration = Duration::from_millis(100);
@@ -22,40 +28,41 @@ const MOVE_TIME: Duration = Duration::from_millis(100);
 const COST_MIN: u64 = 128 << 10;
 const COST_MAX: u64 = 16 << 20;
 
-/// The rate that is assumed before the first move, and the least one, in cost per second.
+/// The rate that is assumed before the first move, in cost per second.
 const FIRST_RATE: u64 = 10 << 20;
-const RATE_MIN: u64 = 1 << 20;
 
-/// The size of one entry of the copy. The target's own writers wait behind it.
-const CHUNK_BYTES: usize = 256 << 10;
-
-/// The state of the moves that a node leads.
-pub(super) struct Mover {
+/// Leads the moves that leave this shard, and settles those that nobody leads.
+pub(in crate::node) struct Mover {
+    core: Arc<Core>,
+    routing: Arc<Routing>,
+    shard: Arc<ShardNode>,
     /// Held by a SHARD MOVE, so that a second one is refused.
     command: tokio::sync::Mutex<()>,
     /// Held while a move is led or settled.
-    pub(super) turn: tokio::sync::Mutex<()>,
-    /// Held by a SHARD REPLACE, so that a repeated one finds its outcome.
-    pub(super) replacing: tokio::sync::Mutex<()>,
+    turn: tokio::sync::Mutex<()>,
     /// The measured speed of copies, in cost per second.
     rate: AtomicU64,
     /// A token and its end. It keeps two operators apart, and safety does not depend on it.
     reservation: Mutex<Option<(String, Instant)>>,
 }
 
-impl Default for Mover {
-    fn default() -> Self {
+impl Mover {
+    pub(in crate::node) fn new(
+        core: Arc<Core>,
+        routing: Arc<Routing>,
+        shard: Arc<ShardNode>,
+    ) -> Self {
         Mover {
+            core,
+            routing,
+            shard,
             command: Default::default(),
             turn: Default::default(),
-            replacing: Default::default(),
             rate: AtomicU64::new(FIRST_RATE),
             reservation: Mutex::default(),
         }
     }
-}
 
-impl Mover {
     /// The cost that can be copied in `time`.
     fn cost_in(&self, time: Duration) -> u64 {
         (self.rate.load(Relaxed) as f64 * time.as_secs_f64()) as u64
@@ -83,32 +90,26 @@ impl Mover {
         }
         Ok(())
     }
-}
 
-impl ShardNode {
     pub(super) async fn reserve(&self, token: String, time_ms: u64) -> Outcome<Reply> {
         let until = Instant::now() + Duration::from_millis(time_ms);
-        self.mover.check_token(Some(&token), Some(until))?;
+        self.check_token(Some(&token), Some(until))?;
         Ok(Reply::Ok)
-    }
-
-    /// How long the target may take for a step on this much data, while writers wait.
-    pub(super) fn patience(&self, cost: u64) -> Duration {
-        (self.core.settings.hold / 2).max(self.core.peer_timeout())
-            + Duration::from_secs_f64(cost as f64 / RATE_MIN as f64)
     }
 
     /// The cost above which a slot's writers would be held for too long.
     fn cost_limit(&self) -> u64 {
-        self.mover.cost_in(self.core.settings.hold).max(COST_MIN)
+        self.cost_in(self.core.settings.hold).max(COST_MIN)
     }
 
     pub(super) async fn measure(&self, mut range: SlotRange) -> Outcome<Reply> {
-        self.catch_up().await?;
+        self.shard.catch_up().await?;
         let (limit, mut total, mut large) = (self.cost_limit(), Size::default(), Vec::new());
         loop {
             let budget = limit.min(COST_MAX);
-            let surveyed = self.read(move |view| survey(view, range, budget, u64::MAX));
+            let surveyed = self
+                .shard
+                .read(move |view| survey(view, range, budget, u64::MAX));
             let (part, size) = surveyed.await?;
             total += size;
             if size.cost() > limit {
@@ -133,21 +134,20 @@ impl ShardNode {
     }
 
     pub(super) async fn move_slots(&self, request: MoveRequest) -> Outcome<Reply> {
-        let mover = &self.mover;
-        mover.check_token(request.token.as_deref(), None)?;
+        self.check_token(request.token.as_deref(), None)?;
         let busy = || Reply::error("TRYAGAIN another move is in progress on this shard");
-        let _command = mover.command.try_lock().map_err(|_| busy())?;
-        let turn = timeout(self.core.settings.hold, mover.turn.lock());
+        let _command = self.command.try_lock().map_err(|_| busy())?;
+        let turn = timeout(self.core.settings.hold, self.turn.lock());
         let _turn = turn.await.map_err(|_| busy())?;
         let target = self.target_of(&request).await?;
         self.settle().await?;
-        self.discard_leftovers().await?;
+        self.shard.discard_leftovers().await?;
         let capacity = self.probe(&target).await?;
         let (range, size) = self.choose(&request).await?;
         // The target writes the copy to its log and to its engine.
         check_room(&target, &capacity, 2 * size.bytes)?;
 
-        let Reply::Int(number) = self.commit(&Step::Begin(target.id, range)).await? else {
+        let Reply::Int(number) = self.shard.commit(&Step::Begin(target.id, range)).await? else {
             return refusal("ERR internal error");
         };
         let id = MoveId {
@@ -156,9 +156,10 @@ impl ShardNode {
         };
         let copied = self.copy(id, range, size, &target).await;
         let decision = self
+            .shard
             .commit(&Step::Decide(id.number, copied.is_ok()))
             .await?;
-        let (counters, settled) = (&self.routing().counters, self.settle().await);
+        let (counters, settled) = (&self.routing.counters, self.settle().await);
         let frozen_at = match copied {
             Ok(frozen_at) if decision == Reply::Int(1) => frozen_at,
             failed => {
@@ -197,11 +198,13 @@ impl ShardNode {
 
     /// The slots that this move takes.
     async fn choose(&self, request: &MoveRequest) -> Outcome<(SlotRange, Size)> {
-        let budget = self.mover.cost_in(MOVE_TIME).clamp(COST_MIN, COST_MAX);
+        let budget = self.cost_in(MOVE_TIME).clamp(COST_MIN, COST_MAX);
         let budget = budget.min(request.bytes_max.unwrap_or(u64::MAX));
         let (limit, wanted) = (self.cost_limit(), request.range);
         let measured = if request.is_forced { u64::MAX } else { limit };
-        let surveyed = self.read(move |view| survey(view, wanted, budget, measured));
+        let surveyed = self
+            .shard
+            .read(move |view| survey(view, wanted, budget, measured));
         let (range, size) = surveyed.await?;
         if size.cost() > limit.max(budget) && !request.is_forced {
             return refusal(format!(
@@ -220,40 +223,37 @@ impl ShardNode {
         size: Size,
         target: &Shard,
     ) -> Outcome<Instant> {
-        let moving = self
-            .routing()
-            .table()
-            .and_then(|table| table.state.moving());
+        let moving = self.routing.table().and_then(|table| table.state.moving());
         let epoch = moving
             .filter(|it| it.2.number == id.number)
             .map(|it| it.2.epoch);
         let epoch = epoch.ok_or(Reply::error("TRYAGAIN the move was aborted"))?;
-        let prepare = Step::Prepare(id, range, epoch, self.read(libraries_digest).await?);
-        self.send(target, prepare, None, self.patience(0)).await?;
+        let prepare = Step::Prepare(id, range, epoch, self.shard.read(libraries_digest).await?);
+        self.shard
+            .send(target, prepare, None, self.shard.patience(0))
+            .await?;
 
         let frozen_at = Instant::now();
-        self.commit(&Step::Freeze(id.number)).await?;
+        self.shard.commit(&Step::Freeze(id.number)).await?;
         let (latency, mut chunks) = (frozen_at.elapsed(), 0);
-        let (mut copier, mut next) = self.next_chunk(Copier::new(range)).await?;
+        let (mut copier, mut next) = self.shard.next_chunk(Copier::new(range)).await?;
         while let Some(chunk) = next {
-            let patience = self.patience(chunk.bytes() as u64);
-            let sent = self.send(target, Step::Load(id, chunks, chunk), None, patience);
-            let (sent, read) = tokio::join!(biased; sent, self.next_chunk(copier));
+            let patience = self.shard.patience(chunk.bytes() as u64);
+            let sent = self
+                .shard
+                .send(target, Step::Load(id, chunks, chunk), None, patience);
+            let (sent, read) = tokio::join!(biased; sent, self.shard.next_chunk(copier));
             (copier, next) = sent.and(read)?;
             chunks += 1;
         }
-        let (ready, patience) = (Step::Ready(id, chunks), self.patience(size.cost()));
-        self.send(target, ready, Some(copier.digest()), patience)
+        let (ready, patience) = (Step::Ready(id, chunks), self.shard.patience(size.cost()));
+        self.shard
+            .send(target, ready, Some(copier.digest()), patience)
             .await?;
         // Three commits are needed whatever the size. Slow ones must not shrink the moves to nothing.
         let took = frozen_at.elapsed();
         let copy_time = took.saturating_sub(3 * latency).max(took / 2);
-        self.mover.record(size.cost(), copy_time);
+        self.record(size.cost(), copy_time);
         Ok(frozen_at)
-    }
-
-    pub(super) async fn next_chunk(&self, mut copier: Copier) -> Outcome<(Copier, Option<Chunk>)> {
-        self.read(move |view| copier.next(view, CHUNK_BYTES).map(|chunk| (copier, chunk)))
-            .await
     }
 }

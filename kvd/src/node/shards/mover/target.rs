@@ -4,18 +4,19 @@ use kvd_core::command::session::shard::MoveRequest;
 use kvd_core::shards::Shard;
 use tokio::time::Instant;
 
-use super::link::{Capacity, Depth};
-use super::{Outcome, ShardNode, refusal};
+use super::Mover;
+use crate::node::shards::link::{Capacity, Depth};
+use crate::node::shards::{Outcome, refusal};
 
 /// A move would shorten TTLs by the distance between the shards' times.
 const CLOCK_DISTANCE_MS_MAX: u64 = 1000;
 
-impl ShardNode {
+impl Mover {
     pub(super) async fn target_of(&self, request: &MoveRequest) -> Outcome<Shard> {
-        let mut table = self.serving_table().await?;
+        let mut table = self.shard.serving_table().await?;
         if table.state.map.named(&request.to).is_none() {
-            self.sync().await?;
-            table = self.serving_table().await?;
+            self.shard.sync().await?;
+            table = self.shard.serving_table().await?;
         }
         let (state, to) = (&table.state, &request.to);
         let is_foreign = |slot: &u16| !state.ownership.owned.contains(*slot);
@@ -28,7 +29,7 @@ impl ShardNode {
                 refusal(format!("ERR {to} has these slots already"))
             }
             (Some(shard), None) => {
-                Box::pin(self.check_history(request.range)).await?;
+                Box::pin(self.shard.check_history(request.range)).await?;
                 Ok(shard.clone())
             }
         }
@@ -38,8 +39,8 @@ impl ShardNode {
     pub(super) async fn probe(&self, target: &Shard) -> Outcome<Capacity> {
         // Before the time is read, or a stall of this node would count as a distance between clocks.
         let began = Instant::now();
-        let (name, earliest_ms) = (&target.name, self.catch_up().await?);
-        let capacity = match self.exchange(target, Depth::Current).await {
+        let (name, earliest_ms) = (&target.name, self.shard.catch_up().await?);
+        let capacity = match self.shard.exchange(target, Depth::Current).await {
             Ok(answer) => answer.capacity.ok_or("it has no quorum".to_owned()),
             Err(cause) => Err(cause),
         };
@@ -53,9 +54,10 @@ impl ShardNode {
                 "ERR the time of {name} differs from this shard's by {distance_ms} ms; set the clocks to the same time"
             ));
         }
-        self.check_capacity(&capacity)
+        self.shard
+            .check_capacity(&capacity)
             .or_else(|cause| refusal(format!("ERR cannot move slots to {name}: {cause}")))?;
-        let own = self.capacity(earliest_ms).await?;
+        let own = self.shard.capacity(earliest_ms).await?;
         if capacity.is_importing {
             return refusal(format!("ERR an import is in progress on {name}"));
         }
@@ -68,26 +70,6 @@ impl ShardNode {
             ));
         }
         Ok(capacity)
-    }
-
-    /// Checks that another cluster can store whatever this one may hold.
-    pub(super) fn check_capacity(&self, theirs: &Capacity) -> Result<(), String> {
-        let (level, limits) = (
-            self.core.feature_level(),
-            self.core.settings.limits.keyspace(),
-        );
-        if theirs.level < level.into() {
-            return Err(format!(
-                "it is too old: its feature level is {}, and this shard's is {level}",
-                theirs.level
-            ));
-        }
-        match theirs.key_bytes_max < limits.key_bytes_max
-            || theirs.value_bytes_max < limits.value_bytes_max
-        {
-            true => Err("its max-entry-bytes is lower than this shard's".to_owned()),
-            false => Ok(()),
-        }
     }
 }
 
