@@ -16,6 +16,8 @@ pub struct TestEngine {
     pub memory: MemoryEngine,
     caps: Caps,
     write: Box<Write>,
+    /// Takes the place of the memory engine's `replace`.
+    pub replace: fn(&MemoryEngine, &mut dyn Feed, &Mark) -> Result<()>,
     /// Called after the contents are replaced, before `replace` returns.
     pub(crate) replaced: OnceLock<Box<dyn Fn() + Send + Sync>>,
     /// Called before a view is made.
@@ -35,6 +37,7 @@ impl TestEngine {
             memory: MemoryEngine::new(),
             caps,
             write: Box::new(write),
+            replace: MemoryEngine::replace,
             replaced: OnceLock::new(),
             viewed: OnceLock::new(),
             longest_scan: Arc::default(),
@@ -100,7 +103,7 @@ impl Engine for TestEngine {
     }
 
     fn replace(&self, feed: &mut dyn Feed, mark: &Mark) -> Result<()> {
-        self.memory.replace(feed, mark)?;
+        (self.replace)(&self.memory, feed, mark)?;
         if let Some(replaced) = self.replaced.get() {
             replaced();
         }

@@ -259,22 +259,17 @@ impl<W: io::Write> io::Write for Summed<W> {
 mod tests {
     use std::sync::Arc;
 
-    use kvd_core::storage::{
-        Caps, Engine, EngineView, Feed, Flow, Limits as EngineLimits, Mark, MemoryEngine, Op,
-        Range, Read, Result as EngineResult,
-    };
-    use openraft::EntryPayload;
+    use kvd_core::storage::test_engine::TestEngine;
+    use kvd_core::storage::{Caps, Engine as _, Feed, MemoryEngine, Result as EngineResult};
 
     use super::*;
     use crate::data_dir::Birth;
     use crate::env::Random;
     use crate::offline::restore_snapshot;
-    use crate::raft::entry::{GroupBuilder, Rule, Stamp};
-    use crate::raft::{Entry, Proposal, entry, log_id, snapshot};
+    use crate::raft::fixtures::{group, stamp};
+    use crate::raft::{entry, fixtures, snapshot};
 
-    /// An in-memory engine that corrupts the last value that it is given.
-    struct Careless(MemoryEngine);
-
+    /// Corrupts the values that end with "right".
     struct Altered<'a>(&'a mut dyn Feed);
 
     impl Feed for Altered<'_> {
@@ -290,78 +285,6 @@ mod tests {
         }
     }
 
-    impl Read for Careless {
-        fn get(&self, key: &[u8], out: &mut dyn FnMut(&[u8])) -> EngineResult<bool> {
-            self.0.get(key, out)
-        }
-
-        fn scan(
-            &self,
-            range: Range<'_>,
-            out: &mut dyn FnMut(&[u8], &[u8]) -> Flow,
-        ) -> EngineResult<()> {
-            self.0.scan(range, out)
-        }
-    }
-
-    impl Engine for Careless {
-        fn name(&self) -> &str {
-            "careless"
-        }
-
-        fn version(&self) -> &str {
-            self.0.version()
-        }
-
-        fn caps(&self) -> Caps {
-            self.0.caps()
-        }
-
-        fn limits(&self) -> EngineLimits {
-            self.0.limits()
-        }
-
-        fn mark(&self) -> EngineResult<Mark> {
-            self.0.mark()
-        }
-
-        fn write(&self, batch: &[Op<'_>], mark: &Mark) -> EngineResult<()> {
-            self.0.write(batch, mark)
-        }
-
-        fn sync(&self) -> EngineResult<Mark> {
-            self.0.sync()
-        }
-
-        fn view(&self) -> EngineResult<Box<dyn EngineView>> {
-            self.0.view()
-        }
-
-        fn replace(&self, feed: &mut dyn Feed, mark: &Mark) -> EngineResult<()> {
-            self.0.replace(&mut Altered(feed), mark)
-        }
-
-        fn property(&self, name: &str) -> Option<String> {
-            self.0.property(name)
-        }
-
-        fn properties(&self) -> Vec<String> {
-            self.0.properties()
-        }
-
-        fn compact(&self) -> EngineResult<()> {
-            self.0.compact()
-        }
-
-        fn verify(&self) -> EngineResult<()> {
-            self.0.verify()
-        }
-
-        fn close(&self) -> EngineResult<()> {
-            self.0.close()
-        }
-    }
-
     /// A stopped node with one key, on a volatile engine.
     fn stopped_node(root: &Path, open: &OpenEngine) -> std::path::PathBuf {
         let random = Random::from_seed(1);
@@ -372,20 +295,9 @@ mod tests {
         };
         let scratch = DataDir::create(&root.join("scratch"), &birth, &random).unwrap();
         let mut state = StoppedNode::open(&scratch, open).unwrap();
-        let mut group = GroupBuilder::new(Rule::Each);
-        group.command(&["SET", "a", "all is right"]);
-        let stamp = Stamp {
-            level: state.position().level,
-            time_ms: 1,
-            seed: 1,
-            limits: Limits::default(),
-        };
-        let proposal = Proposal::new(entry::encode(stamp, &[group.finish()]));
-        let entry = Entry {
-            log_id: log_id(0, 1),
-            payload: EntryPayload::Normal(proposal),
-        };
-        state.apply(&[entry]).unwrap();
+        let set = group(&["SET", "a", "all is right"]);
+        let bytes = entry::encode(stamp(state.position().level, 1), &[set]);
+        state.apply(&[fixtures::entry_of(0, 1, bytes)]).unwrap();
         let file = root.join("one.snap");
         snapshot::export(&state.store, &file).unwrap();
         let path = root.join("node0");
@@ -398,7 +310,11 @@ mod tests {
         let temp = tempfile::tempdir().unwrap();
         let volatile = || MemoryEngine::with_caps(Caps::VIEW);
         let memory: OpenEngine = Arc::new(move |_| Ok(Arc::new(volatile())));
-        let careless: OpenEngine = Arc::new(move |_| Ok(Arc::new(Careless(volatile()))));
+        let careless: OpenEngine = Arc::new(|_| {
+            let mut engine = TestEngine::new(Caps::VIEW, MemoryEngine::write);
+            engine.replace = |memory, feed, mark| memory.replace(&mut Altered(feed), mark);
+            Ok(Arc::new(engine))
+        });
         let path = stopped_node(temp.path(), &memory);
         let to = temp.path().join("node1");
         let copy = |open_engine| {

@@ -3,6 +3,8 @@
 pub mod apply;
 pub mod codec;
 pub mod entry;
+#[cfg(test)]
+pub(crate) mod fixtures;
 pub mod log;
 pub mod phases;
 pub mod reply_codec;

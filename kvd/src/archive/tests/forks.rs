@@ -1,11 +1,9 @@
 //! Clusters that are copied and rolled back while they write to one archive.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 
 use kvd_core::keyspace::snapshot;
 use kvd_core::level::{EMPTY_REPLACEMENT_LEVEL, HISTORY_LEVEL};
-use kvd_core::storage::{self, MemoryEngine};
 use openraft::EntryPayload;
 
 use crate::archive::piece::{Kind, Piece};
@@ -16,7 +14,8 @@ use crate::raft::apply::executor::Executor;
 use crate::raft::apply::history::HistoryHash;
 use crate::raft::apply::position::Position;
 use crate::raft::codec::Payload;
-use crate::raft::entry::{self, GroupBuilder, Rule, Stamp};
+use crate::raft::entry::{self, Stamp};
+use crate::raft::fixtures::{executor, group, stamp};
 use crate::raft::{Entry, Proposal, log_id};
 
 const CLUSTER: u128 = 0xc1 << 120;
@@ -44,10 +43,6 @@ struct World {
     now_ms: u64,
     /// Every state that a cluster has had, as a snapshot.
     states: BTreeSet<Vec<u8>>,
-}
-
-fn executor() -> Executor {
-    Executor::new(Arc::new(storage::Store::new(Arc::new(MemoryEngine::new())))).unwrap()
 }
 
 fn state_of(executor: &Executor) -> Vec<u8> {
@@ -121,15 +116,12 @@ impl World {
     fn write(&mut self, cluster: &mut Cluster, count: usize) {
         for _ in 0..count {
             self.now_ms += 1000;
-            let mut group = GroupBuilder::new(Rule::Each);
-            group.command(&["APPEND", "writes", &format!("{},", self.now_ms)]);
+            let write = group(&["APPEND", "writes", &format!("{},", self.now_ms)]);
             let stamp = Stamp {
-                level: cluster.level,
-                time_ms: self.now_ms,
                 seed: self.random.next(),
-                limits: Default::default(),
+                ..stamp(cluster.level, self.now_ms)
             };
-            let proposal = Proposal::new(entry::encode(stamp, &[group.finish()]));
+            let proposal = Proposal::new(entry::encode(stamp, &[write]));
             let term = cluster.entries.last().unwrap().log_id.leader_id.term;
             self.append(cluster, term, EntryPayload::Normal(proposal));
         }
@@ -229,6 +221,17 @@ impl World {
     fn restore(&self, timeline: Option<u128>, moment: Moment) -> Result<Vec<u8>, String> {
         restore(&self.open(timeline), moment)
     }
+
+    /// Whether a restore gives the state that `cluster` has now.
+    fn restores(&self, timeline: Option<u128>, moment: Moment, cluster: &Cluster) -> bool {
+        self.restore(timeline, moment).unwrap() == state_of(&cluster.executed())
+    }
+
+    #[track_caller]
+    fn refuses(&self, timeline: Option<u128>, moment: Moment, reason: &str) {
+        let error = self.restore(timeline, moment).map(drop).unwrap_err();
+        assert!(error.contains(reason), "{error}");
+    }
 }
 
 fn restore(archive: &Archive, moment: Moment) -> Result<Vec<u8>, String> {
@@ -273,8 +276,7 @@ fn a_rollback_begins_a_timeline_and_both_histories_restore() {
             // Both have the blank entry of the start after the copy.
             let shared = timeline.forks[0].shared.map(|point| point.index);
             assert_eq!((timeline.forks[0].parent, shared), (CLUSTER, Some(5)));
-            let restored = world.restore(Some(timeline.id), Moment::Latest);
-            assert!(restored == Ok(state_of(&cluster.executed())));
+            assert!(world.restores(Some(timeline.id), Moment::Latest, cluster));
         }
         for timeline in [None, Some(CLUSTER)] {
             for moment in [at(5), Moment::Time(copied_ms + 999)] {
@@ -283,8 +285,7 @@ fn a_rollback_begins_a_timeline_and_both_histories_restore() {
             }
             let later = [copied_ms + 1000, world.now_ms].map(Moment::Time);
             for moment in [Moment::Latest, at(6), at(15), later[0], later[1]] {
-                let error = world.restore(timeline, moment).map(drop).unwrap_err();
-                assert!(error.contains("forks after entry 5 at"), "{error}");
+                world.refuses(timeline, moment, "forks after entry 5 at");
             }
         }
     }
@@ -305,8 +306,7 @@ fn a_branch_keeps_its_id_when_its_writer_moves_to_a_new_folder() {
     world.write(&mut original, 1);
     world.tend(&original, &mut leader, u64::MAX);
     for id in [id, leader.folder.id] {
-        let restored = world.restore(Some(id), Moment::Latest);
-        assert!(restored == Ok(state_of(&original.executed())));
+        assert!(world.restores(Some(id), Moment::Latest, &original));
     }
 }
 
@@ -328,12 +328,10 @@ fn branches_stay_apart_when_their_parent_is_deleted() {
     // Only the copy reaches this time.
     let moment = Moment::Time(world.now_ms);
     for timeline in [None, Some(CLUSTER)] {
-        let error = world.restore(timeline, moment).map(drop).unwrap_err();
-        assert!(error.contains("forks at an unknown entry"), "{error}");
+        world.refuses(timeline, moment, "forks at an unknown entry");
     }
     for (cluster, leader) in [(&original, leader), (&copy, other)] {
-        let restored = world.restore(Some(leader.folder.id), Moment::Latest);
-        assert!(restored == Ok(state_of(&cluster.executed())));
+        assert!(world.restores(Some(leader.folder.id), Moment::Latest, cluster));
         assert_eq!(world.claim(cluster, None).folder, leader.folder);
     }
 }
@@ -346,8 +344,7 @@ fn a_departure_without_pieces_is_a_fork_and_is_taken_up_again() {
     let new = old.clone();
     world.started(&mut old, 1);
     let folder = world.claim(&new, None).folder;
-    let error = world.restore(None, Moment::Latest).map(drop).unwrap_err();
-    assert!(error.contains("forks after entry 4 at"), "{error}");
+    world.refuses(None, Moment::Latest, "forks after entry 4 at");
     assert_eq!(world.claim(&new, None).folder, folder);
 }
 
@@ -367,16 +364,13 @@ fn without_hashes_only_the_moments_after_a_visible_fork_are_refused() {
     assert_eq!(Vec::from_iter(ranges.iter().map(|it| it.to.index)), [6]);
     assert!(world.states.contains(&world.restore(None, at(6)).unwrap()));
     for moment in [at(7), Moment::Latest, Moment::Time(world.now_ms - 3000)] {
-        let error = world.restore(None, moment).map(drop).unwrap_err();
-        assert!(error.contains("part after entry 6 at"), "{error}");
+        world.refuses(None, moment, "part after entry 6 at");
     }
 
     original.level = HISTORY_LEVEL;
     let upgraded = world.started(&mut original, 2).folder.id;
-    let restored = world.restore(Some(upgraded), Moment::Latest);
-    assert!(restored == Ok(state_of(&original.executed())));
-    let error = world.restore(None, Moment::Latest).map(drop).unwrap_err();
-    assert!(error.contains("forks after entry 6 at"), "{error}");
+    assert!(world.restores(Some(upgraded), Moment::Latest, &original));
+    world.refuses(None, Moment::Latest, "forks after entry 6 at");
 }
 
 #[test]
@@ -396,10 +390,8 @@ fn pieces_that_an_old_release_appends_to_another_history_are_refused() {
         world.write(&mut new, 8);
         world.copy(&new, &mut leader, new.applied());
 
-        let error = world.restore(None, Moment::Latest).map(drop).unwrap_err();
-        assert!(error.contains("continues another history"), "{error}");
-        let restored = world.restore(None, at(old.applied()));
-        assert!(restored == Ok(state_of(&old.executed())));
+        world.refuses(None, Moment::Latest, "continues another history");
+        assert!(world.restores(None, at(old.applied()), &old));
     }
 }
 
@@ -489,9 +481,7 @@ fn run(seed: u64) {
         cluster, leader, ..
     } in &running
     {
-        let restored = world.restore(Some(leader.folder.id), Moment::Latest);
-        assert_eq!(restored.as_ref().err(), None);
-        assert!(restored == Ok(state_of(&cluster.executed())));
+        assert!(world.restores(Some(leader.folder.id), Moment::Latest, cluster));
     }
     let all = world.open(None);
     assert!(forks || all.timelines.len() == 1 && all.timelines[0].id == CLUSTER);

@@ -2,13 +2,10 @@
 
 mod forks;
 
-use openraft::EntryPayload;
-
 use super::piece::{Kind, Piece, put_entry};
 use super::*;
 use crate::progress::hidden;
-use crate::raft::entry::{self, GroupBuilder, Rule, Stamp};
-use crate::raft::{Entry, Proposal, log_id};
+use crate::raft::fixtures::{group, stamp, stamped};
 
 fn time_of(index: u64) -> u64 {
     (index + 1) * 1000
@@ -51,19 +48,8 @@ fn written(root: &std::path::Path, logs: &[(u64, u64)]) -> Archive {
     for piece in timeline(&[], logs, &[]).logs {
         let mut body = Vec::new();
         for index in piece.first..=piece.last {
-            let mut group = GroupBuilder::new(Rule::Each);
-            group.command(&["INCR", "n"]);
-            let stamp = Stamp {
-                level: 1,
-                time_ms: time_of(index),
-                seed: 0,
-                limits: Default::default(),
-            };
-            let bytes = entry::encode(stamp, &vec![group.finish(); 2]);
-            let entry = Entry {
-                log_id: log_id(1, index),
-                payload: EntryPayload::Normal(Proposal::new(bytes)),
-            };
+            let groups = vec![group(&["INCR", "n"]); 2];
+            let entry = stamped(index, stamp(1, time_of(index)), &groups);
             put_entry(&mut body, &entry);
         }
         piece

@@ -340,7 +340,7 @@ impl DiskGuard {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::raft::entry::{GroupBuilder, Rule};
+    use crate::raft::fixtures::group;
 
     #[test]
     fn removals_do_not_grow_the_data() {
@@ -352,9 +352,7 @@ mod tests {
             (&["EXPIRE", "a", "1"], false),
             (&["FLUSHALL"], false),
         ] {
-            let mut group = GroupBuilder::new(Rule::Each);
-            group.command(request);
-            assert_eq!(grows(&group.finish()), growing, "{request:?}");
+            assert_eq!(grows(&group(request)), growing, "{request:?}");
         }
     }
 }

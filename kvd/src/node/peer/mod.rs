@@ -525,13 +525,11 @@ pub fn fuzz_requests(data: &[u8]) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::raft::entry::{GroupBuilder, Rule};
+    use crate::raft::fixtures::group;
 
     #[test]
     fn requests_survive_the_round_trip() {
-        let mut group = GroupBuilder::new(Rule::Each);
-        group.command(&["INCR", "a"]);
-        let mut group = group.finish();
+        let mut group = group(&["INCR", "a"]);
         (group.origin, group.sequence) = (3, 4);
         for request in [
             Request::Forward {

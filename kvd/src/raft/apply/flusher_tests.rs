@@ -4,12 +4,13 @@ use std::sync::{Arc, Condvar, Mutex, OnceLock};
 use std::time::Duration;
 
 use futures_util::{FutureExt as _, stream};
-use kvd_core::keyspace::{Limits, View};
+use kvd_core::keyspace::View;
 use kvd_core::resp::Reply;
 use kvd_core::storage::test_engine::TestEngine;
-use kvd_core::storage::{Budget, Caps, Engine as _, Error, ErrorKind, MemoryEngine, Store};
+use kvd_core::storage::{Budget, Caps, Engine, Error, ErrorKind, MemoryEngine, Store};
+use openraft::RaftSnapshotBuilder as _;
 use openraft::storage::{EntryResponder, RaftStateMachine as _};
-use openraft::{EntryPayload, RaftSnapshotBuilder as _};
+use tempfile::TempDir;
 
 use super::checkpoints::{Checkpoints, Limit};
 use super::executor::Executor;
@@ -18,9 +19,9 @@ use super::state_machine::{Observer, StateMachine};
 use super::suite_tests::{Unseen, log_of_everything, machine_of, machine_over};
 use crate::env::{Threads, Watched as _};
 use crate::exit_code;
-use crate::raft::entry::{self, GroupBuilder, Rule, Stamp};
+use crate::raft::fixtures::{group, log_over, stamp, stamped};
 use crate::raft::log::{Body, Journal as _, LogStore, MemoryDisk, MemoryJournal};
-use crate::raft::types::{Entry, Proposal, TypeConfig, log_id};
+use crate::raft::types::{Entry, TypeConfig, log_id};
 
 /// The limit on unflushed bytes in the tests that set one. A checkpoint is due at half of it.
 const UNFLUSHED_MAX: usize = 32 << 20;
@@ -93,21 +94,16 @@ fn engine_behind(barrier: &Arc<Barrier>) -> Arc<TestEngine> {
 }
 
 fn set(index: u64, key: &str, value: &str) -> Entry {
-    let mut group = GroupBuilder::new(Rule::Each);
-    group.command(&["SET", key, value]);
-    let stamp = Stamp {
-        level: 1,
-        time_ms: 1_700_000_000_000 + index,
-        seed: index,
-        limits: Limits::default(),
-    };
-    let mut group = group.finish();
+    let mut group = group(&["SET", key, value]);
     group.origin = 1;
-    let bytes = entry::encode(stamp, &[group]);
-    Entry {
-        log_id: log_id(1, index),
-        payload: EntryPayload::Normal(Proposal::new(bytes)),
-    }
+    stamped(index, stamp(1, 1_700_000_000_000 + index), &[group])
+}
+
+/// A state machine whose files last as long as the folder.
+fn machine(engine: Arc<dyn Engine>, observer: Arc<dyn Observer>) -> (TempDir, StateMachine) {
+    let temp = tempfile::tempdir().unwrap();
+    let machine = machine_over(engine, log_of_everything(), temp.path(), observer);
+    (temp, machine)
 }
 
 /// Applies an entry, and waits for its replies.
@@ -126,15 +122,9 @@ fn get(store: &Store, key: &str) -> Option<String> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_stalled_engine_delays_no_reply() {
-    let temp = tempfile::tempdir().unwrap();
     let barrier = Arc::new(Barrier::default());
     let engine = engine_behind(&barrier);
-    let mut machine = machine_over(
-        engine.clone(),
-        log_of_everything(),
-        temp.path(),
-        Arc::new(Unseen),
-    );
+    let (_temp, mut machine) = machine(engine.clone(), Arc::new(Unseen));
     apply(&mut machine, set(1, "a", "1")).await;
     let storing = machine.clone();
     let storing = crate::env::spawn(async move { storing.store_all().await });
@@ -159,15 +149,9 @@ async fn a_stalled_engine_delays_no_reply() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn apply_blocks_at_the_unflushed_limit_until_a_flush_ends() {
-    let temp = tempfile::tempdir().unwrap();
     let barrier = Arc::new(Barrier::default());
     let observer = Arc::new(Watching::default());
-    let mut machine = machine_over(
-        engine_behind(&barrier),
-        log_of_everything(),
-        temp.path(),
-        observer.clone(),
-    );
+    let (_temp, mut machine) = machine(engine_behind(&barrier), observer.clone());
     drop(observer.store.set(machine.store().clone()));
     machine.store().set_budget(BUDGET);
     let value = "x".repeat(1_000_000);
@@ -206,7 +190,6 @@ async fn apply_blocks_at_the_unflushed_limit_until_a_flush_ends() {
 #[tokio::test(flavor = "multi_thread")]
 async fn the_next_flush_waits_for_enough_changes() {
     const DUE: usize = UNFLUSHED_MAX >> 21;
-    let temp = tempfile::tempdir().unwrap();
     let (barrier, batches) = (
         Arc::new(Barrier::default()),
         Arc::new(Mutex::new(Vec::new())),
@@ -218,12 +201,7 @@ async fn the_next_flush_waits_for_enough_changes() {
         passed.pass();
         memory.write(batch, mark)
     });
-    let mut machine = machine_over(
-        Arc::new(engine),
-        log_of_everything(),
-        temp.path(),
-        Arc::new(Unseen),
-    );
+    let (_temp, mut machine) = machine(Arc::new(engine), Arc::new(Unseen));
     machine.store().set_budget(BUDGET);
     let value = "x".repeat(1 << 20);
     let mut index = 0;
@@ -250,17 +228,11 @@ async fn the_next_flush_waits_for_enough_changes() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_failed_flush_stops_the_node_once() {
-    let temp = tempfile::tempdir().unwrap();
     let observer = Arc::new(Watching::default());
     let engine = TestEngine::new(Caps::DURABLE.with(Caps::VIEW), |_, _, _| {
         Err(Error::new(ErrorKind::Io, "the disk is gone"))
     });
-    let mut machine = machine_over(
-        Arc::new(engine),
-        log_of_everything(),
-        temp.path(),
-        observer.clone(),
-    );
+    let (_temp, mut machine) = machine(Arc::new(engine), observer.clone());
     apply(&mut machine, set(1, "a", "1")).await;
     assert!(machine.make_durable().await.is_err());
     let item: EntryResponder<TypeConfig> = (set(2, "a", "2"), None);
@@ -310,7 +282,7 @@ fn log_of_large_sets(count: u64) -> LogStore {
         journal.append(entry.log_id, body).unwrap();
     }
     journal.save_committed(log_id(1, count - 1)).unwrap();
-    LogStore::over(Box::new(journal), Arc::new(|_| {}))
+    log_over(journal)
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -364,9 +336,8 @@ async fn a_replay_beyond_the_budget_makes_checkpoints() {
 
 #[tokio::test]
 async fn apply_after_close_is_ignored() {
-    let temp = tempfile::tempdir().unwrap();
     let engine = Arc::new(MemoryEngine::new());
-    let mut machine = machine_over(engine, log_of_everything(), temp.path(), Arc::new(Unseen));
+    let (_temp, mut machine) = machine(engine, Arc::new(Unseen));
     apply(&mut machine, set(1, "a", "1")).await;
     machine.close().await.unwrap();
     apply(&mut machine, set(2, "a", "2")).await;
@@ -409,9 +380,8 @@ fn a_long_replay_leaves_headroom_for_writes() {
 /// Otherwise a volatile engine would need a second file of the whole state.
 #[tokio::test]
 async fn build_snapshot_reuses_the_snapshot_made_for_a_purge() {
-    let temp = tempfile::tempdir().unwrap();
     let volatile = Arc::new(MemoryEngine::with_caps(Caps::VIEW));
-    let mut machine = machine_over(volatile, log_of_everything(), temp.path(), Arc::new(Unseen));
+    let (_temp, mut machine) = machine(volatile, Arc::new(Unseen));
     apply(&mut machine, set(1, "a", "1")).await;
     assert_eq!(machine.make_durable().await.unwrap().index(), 1);
     apply(&mut machine, set(2, "a", "2")).await;

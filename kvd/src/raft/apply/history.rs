@@ -86,25 +86,16 @@ pub(crate) fn entry_hash(entry: &Entry) -> u64 {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::raft::entry::Stamp;
-    use crate::raft::{Proposal, log_id};
+    use crate::raft::fixtures::{stamp, stamped};
 
     /// An entry for each level, with 0 for a blank one.
     fn entries(levels: &[u16]) -> Vec<Entry> {
         let entry = |(index, &level): (usize, &u16)| {
-            let stamp = Stamp {
-                level,
-                time_ms: 1000,
-                seed: 7,
-                limits: Default::default(),
-            };
-            Entry {
-                log_id: log_id(1, index as u64),
-                payload: match level {
-                    0 => EntryPayload::Blank,
-                    _ => EntryPayload::Normal(Proposal::new(entry::encode(stamp, &[]))),
-                },
+            let mut entry = stamped(index as u64, stamp(level, 1000), &[]);
+            if level == 0 {
+                entry.payload = EntryPayload::Blank;
             }
+            entry
         };
         levels.iter().enumerate().map(entry).collect()
     }

@@ -168,25 +168,15 @@ mod tests {
     use kvd_core::keyspace::Db;
     use kvd_core::level::FEATURE_LEVEL;
     use kvd_core::storage::MemoryEngine;
-    use openraft::vote::leader_id_std::CommittedLeaderId;
 
     use super::*;
-    use crate::raft::entry::{GroupBuilder, Rule, Stamp};
-    use crate::raft::types::Proposal;
+    use crate::raft::entry::{GroupBuilder, Rule};
+    use crate::raft::fixtures::{stamp, stamped};
 
     fn entry_of(index: u64, commands: &[&[&str]]) -> Entry {
         let mut group = GroupBuilder::new(Rule::Each);
         commands.iter().for_each(|args| group.command(args));
-        let stamp = Stamp {
-            level: FEATURE_LEVEL,
-            time_ms: 1000,
-            seed: 7,
-            limits: Default::default(),
-        };
-        Entry {
-            log_id: LogId::new(CommittedLeaderId::new(1), index),
-            payload: EntryPayload::Normal(Proposal::new(entry::encode(stamp, &[group.finish()]))),
-        }
+        stamped(index, stamp(FEATURE_LEVEL, 1000), &[group.finish()])
     }
 
     #[test]

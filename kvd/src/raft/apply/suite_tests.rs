@@ -13,6 +13,7 @@ use super::executor::Executor;
 use super::position::Position;
 use super::state_machine::{Observer, StateMachine, recover};
 use crate::env::{Env, Random, SystemClock, Tcp, Threads, Watched as _};
+use crate::raft::fixtures::log_over;
 use crate::raft::log::{Journal as _, LogStore, MemoryDisk, MemoryJournal, held};
 use crate::raft::snapshot::SnapshotDir;
 use crate::raft::snapshot::spool::{SnapshotData, Spool};
@@ -29,8 +30,7 @@ impl Observer for Unseen {
 }
 
 fn log() -> LogStore {
-    let journal = MemoryJournal::open(MemoryDisk::default());
-    let log = LogStore::over(Box::new(journal), Arc::new(|_| {}));
+    let log = log_over(MemoryJournal::default());
     log.set_purge_floor(u64::MAX);
     log
 }
@@ -40,7 +40,7 @@ fn log() -> LogStore {
 pub(super) fn log_of_everything() -> LogStore {
     let mut journal = MemoryJournal::open(MemoryDisk::default());
     journal.purge(log_id(0, u64::MAX - 1)).unwrap();
-    LogStore::over(Box::new(journal), Arc::new(|_| {}))
+    log_over(journal)
 }
 
 /// A state machine over an empty memory engine, with its files in `dir`.

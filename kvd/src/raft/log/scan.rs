@@ -214,22 +214,14 @@ pub fn fuzz_log(data: &[u8]) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::raft::entry::{GroupBuilder, Rule, Stamp};
+    use crate::raft::fixtures::{group, stamp, stamped, sync};
     use crate::raft::log::chunk::chunks;
     use crate::raft::log::{FileJournal, Journal as _};
-    use crate::raft::types::{Proposal, log_id};
+    use crate::raft::types::log_id;
 
     fn body(bytes: usize) -> Body {
-        let mut group = GroupBuilder::new(Rule::Each);
-        group.command(&[&b"SET"[..], b"key", &vec![b'x'; bytes]]);
-        let stamp = Stamp {
-            level: 1,
-            time_ms: 1,
-            seed: 1,
-            limits: kvd_core::keyspace::Limits::default(),
-        };
-        let bytes = entry::encode(stamp, &[group.finish()]);
-        Body::of(&Payload::Normal(Proposal::new(bytes)))
+        let set = group(&["SET", "key", &"x".repeat(bytes)]);
+        Body::of(&stamped(1, stamp(1, 1), &[set]).payload)
     }
 
     /// A log of three files with forty entries of term 2, the last four dropped and written again
@@ -250,11 +242,7 @@ mod tests {
             journal.append(log_id(3, index), body(10)).unwrap();
         }
         journal.purge(log_id(2, 2)).unwrap();
-        let (done, wait) = std::sync::mpsc::channel();
-        journal
-            .flush(Box::new(move |result| done.send(result).unwrap()))
-            .unwrap();
-        wait.recv().unwrap().unwrap();
+        sync(&mut journal);
         drop(journal);
         let files = chunks(&folder).unwrap();
         (temp, files.into_iter().map(|(_, file)| file).collect())

@@ -12,6 +12,7 @@ use openraft::type_config::alias::{SnapshotMetaOf, SnapshotOf};
 use openraft::{EntryPayload, OptionalSend, StorageError};
 
 use super::*;
+use crate::raft::fixtures::log_over;
 use crate::raft::types::{Applied, LogId, StoredMembership, TypeConfig};
 
 /// A state machine that stores only snapshot metadata.
@@ -89,12 +90,7 @@ impl StoreBuilder<TypeConfig, LogStore, Marks, tempfile::TempDir> for InFiles {
         &self,
     ) -> Result<(tempfile::TempDir, LogStore, Marks), StorageError<TypeConfig>> {
         let dir = tempfile::tempdir().unwrap();
-        let identity = Identity {
-            cluster: 7,
-            group: 0,
-            node: 9,
-        };
-        let log = LogStore::open(dir.path(), identity, Arc::new(|_| {})).unwrap();
+        let log = store::tests::open(dir.path()).unwrap();
         log.set_purge_floor(u64::MAX);
         Ok((dir, log, Marks::default()))
     }
@@ -102,8 +98,7 @@ impl StoreBuilder<TypeConfig, LogStore, Marks, tempfile::TempDir> for InFiles {
 
 impl StoreBuilder<TypeConfig, LogStore, Marks> for InMemory {
     async fn build(&self) -> Result<((), LogStore, Marks), StorageError<TypeConfig>> {
-        let journal = Box::new(MemoryJournal::open(MemoryDisk::default()));
-        let log = LogStore::over(journal, Arc::new(|_| {}));
+        let log = log_over(MemoryJournal::default());
         log.set_purge_floor(u64::MAX);
         Ok(((), log, Marks::default()))
     }

@@ -1,44 +1,26 @@
 use bytes::Bytes;
 use kvd_core::level::FEATURE_LEVEL;
-use kvd_core::storage::{Flow, MemoryEngine, Range, Read as _};
-use openraft::EntryPayload;
-use openraft::vote::leader_id_std::CommittedLeaderId;
+use kvd_core::storage::{Flow, Range, Read as _};
 
 use super::*;
 use crate::raft::apply::executor::Executor;
 use crate::raft::entry;
-use crate::raft::types::{Entry, LogId, Proposal};
+use crate::raft::fixtures::{self, entry_of, executor, group};
 
 const COUNT: &str = "return redis.call('incr', 'n')";
 
 fn stamp() -> Stamp {
-    Stamp {
-        level: FEATURE_LEVEL,
-        time_ms: 1000,
-        seed: 7,
-        limits: Default::default(),
-    }
-}
-
-fn executor() -> Executor {
-    Executor::new(Arc::new(Store::new(Arc::new(MemoryEngine::new())))).unwrap()
-}
-
-fn group(args: &[&str]) -> Group {
-    let mut group = GroupBuilder::new(Rule::Each);
-    group.command(args);
-    group.finish()
+    fixtures::stamp(FEATURE_LEVEL, 1000)
 }
 
 fn script(body: &str) -> Group {
     group(&["EVAL", body, "0"])
 }
 
-/// Prepares the entry after `last`, and keeps its result as the proposer does. Also returns whether
-/// there was one.
-fn prepare(leader: &Executor, last: u64, groups: &[Group], entry_bytes: usize) -> (Bytes, bool) {
-    let rehearsal = Rehearsal {
-        scripts: &Scripts::new(Duration::from_secs(1)),
+/// Passes `run` a rehearsal whose scripts have a minute.
+fn rehearsing<T>(control: &Control, entry_bytes: usize, run: impl FnOnce(Rehearsal<'_>) -> T) -> T {
+    run(Rehearsal {
+        scripts: &Scripts::new(Duration::from_secs(60)),
         context: ScriptContext {
             audience: &Default::default(),
             access: &Default::default(),
@@ -48,18 +30,25 @@ fn prepare(leader: &Executor, last: u64, groups: &[Group], entry_bytes: usize) -
         allowance: Allowance {
             bytes: 1 << 20,
             reserve: &|_| true,
-            cancelled: None,
+            cancelled: Some(&control.cancelled),
         },
         entry_bytes,
-        control: &Control::default(),
-    };
+        control,
+    })
+}
+
+/// Prepares the entry after `last`, and keeps its result as the proposer does. Also returns whether
+/// there was one.
+fn prepare(leader: &Executor, last: u64, groups: &[Group], entry_bytes: usize) -> (Bytes, bool) {
     let results = leader.precomputed();
     let base = Base {
         store: leader.store(),
         expiry_floor: (0, 0),
         overlays: &results.overlays(leader.position().index(), last).unwrap(),
     };
-    let prepared = rehearsal.prepare(&base, groups).unwrap();
+    let prepared = rehearsing(&Control::default(), entry_bytes, |it| {
+        it.prepare(&base, groups).unwrap()
+    });
     assert!(!has_scripts(&prepared.groups));
     let bytes = entry::encode(stamp(), &[prepared.groups, vec![prepared.guard]].concat());
     let kept = prepared
@@ -69,13 +58,7 @@ fn prepare(leader: &Executor, last: u64, groups: &[Group], entry_bytes: usize) -
 }
 
 fn apply(executor: &mut Executor, bytes: &Bytes) -> Vec<Vec<Reply>> {
-    let entry = Entry {
-        log_id: LogId::new(CommittedLeaderId::new(1), executor.position().index() + 1),
-        payload: EntryPayload::Normal(Proposal {
-            bytes: bytes.clone(),
-            since: None,
-        }),
-    };
+    let entry = entry_of(1, executor.position().index() + 1, bytes.clone());
     let mut outcomes = executor.apply([&entry].into_iter()).unwrap();
     outcomes.remove(0).applied.groups
 }
@@ -159,13 +142,7 @@ async fn the_leader_stores_the_same_bytes_after_writes_that_were_rolled_back() {
 async fn the_leader_publishes_the_kept_result() {
     let mut leader = executor();
     let (bytes, _) = prepare(&leader, 0, &[script("return ('x'):rep(99)")], usize::MAX);
-    let computed = leader.precomputed().take(&Entry {
-        log_id: LogId::new(CommittedLeaderId::new(1), 1),
-        payload: EntryPayload::Normal(Proposal {
-            bytes: bytes.clone(),
-            since: None,
-        }),
-    });
+    let computed = leader.precomputed().take(&entry_of(1, 1, bytes.clone()));
     // Executing the entry would give an equal reply in another place.
     let place = |replies: &[Vec<Reply>]| replies[0].as_ptr();
     let kept = place(&computed.as_ref().unwrap().outcome.applied.groups);
@@ -181,19 +158,11 @@ fn only_the_writes_of_a_script_count_towards_its_replay() {
         let mut txn = Txn::begin(&state, Databases::read(&state).unwrap(), 0, 1000);
         txn.begin_entry(1, 1000, 7);
         let args = [b"EVAL", body.as_bytes(), b"0"];
-        let context = ScriptContext {
-            audience: &Default::default(),
-            access: &Default::default(),
-            caller: None,
-        };
-        let allowance = Allowance {
-            bytes: 1 << 20,
-            reserve: &|_| true,
-            cancelled: None,
-        };
         let (spec, call) = (command::lookup(&args).unwrap(), Call::new(&args, 1));
-        let scripts = Scripts::new(Duration::from_secs(60));
-        let written = scripts.write(spec, &call, context, &mut txn, allowance);
+        let written = rehearsing(&Control::default(), 0, |it| {
+            it.scripts
+                .write(spec, &call, it.context, &mut txn, it.allowance)
+        });
         let (reply, effects) = written.unwrap();
         assert!(!reply.is_error(), "{reply:?}");
         effects.write_time
@@ -204,32 +173,14 @@ fn only_the_writes_of_a_script_count_towards_its_replay() {
 
 #[test]
 fn an_endless_script_is_left_out_at_the_deadline_of_its_rehearsal() {
-    let (leader, control) = (
-        executor(),
-        Control::until(Instant::now() + Duration::from_millis(5)),
-    );
-    let rehearsal = Rehearsal {
-        scripts: &Scripts::new(Duration::from_secs(20)),
-        context: ScriptContext {
-            audience: &Default::default(),
-            access: &Default::default(),
-            caller: None,
-        },
-        stamp: stamp(),
-        allowance: Allowance {
-            bytes: 1 << 20,
-            reserve: &|_| true,
-            cancelled: Some(&control.cancelled),
-        },
-        entry_bytes: 1 << 20,
-        control: &control,
-    };
+    let leader = executor();
+    let control = Control::until(Instant::now() + Duration::from_millis(5));
     let base = Base {
         store: leader.store(),
         expiry_floor: (0, 0),
         overlays: &[],
     };
-    let prepared = rehearsal.prepare(&base, &[script("while true do end")]);
-    let prepared = prepared.unwrap();
+    let groups = [script("while true do end")];
+    let prepared = rehearsing(&control, 1 << 20, |it| it.prepare(&base, &groups).unwrap());
     assert!(prepared.groups.is_empty() && prepared.computed.is_none());
 }

@@ -8,17 +8,11 @@ use raft_log::{ChunkId, RaftLog};
 use super::super::chunk::{CACHE_BYTES, chunks};
 use super::super::record::Callback;
 use super::*;
+use crate::raft::fixtures::{new_journal, sync};
 use crate::raft::types::log_id;
 
 fn body(of: u64, len: usize) -> Body {
     Body(Bytes::from(vec![of as u8; len]))
-}
-
-fn sync(journal: &mut FileJournal) {
-    let (done, wait) = mpsc::channel();
-    let done = Box::new(move |result| done.send(result).unwrap());
-    journal.flush(done).unwrap();
-    wait.recv().unwrap().unwrap();
 }
 
 fn entries(journal: &FileJournal) -> Vec<(LogId, Body)> {
@@ -78,8 +72,7 @@ fn history(journal: &mut FileJournal) {
 
 #[test]
 fn the_raft_log_crate_reads_our_files() {
-    let temp = tempfile::tempdir().unwrap();
-    let mut journal = FileJournal::open(temp.path()).unwrap();
+    let (temp, mut journal) = new_journal();
     history(&mut journal);
     let (state, held) = (journal.state(), entries(&journal));
     assert_eq!(state.purged, Some(log_id(1, 20)));
@@ -132,8 +125,7 @@ fn files_of_the_raft_log_crate_can_be_read_and_extended() {
 
 #[test]
 fn entries_evicted_from_the_cache_are_read_from_disk() {
-    let temp = tempfile::tempdir().unwrap();
-    let mut journal = FileJournal::open(temp.path()).unwrap();
+    let (temp, mut journal) = new_journal();
     for index in 1..=100 {
         journal
             .append(log_id(1, index), body(index, 1 << 20))
@@ -163,8 +155,7 @@ fn entries_evicted_from_the_cache_are_read_from_disk() {
 
 #[test]
 fn write_out_writes_pending_records_within_its_limit() {
-    let temp = tempfile::tempdir().unwrap();
-    let mut journal = FileJournal::open(temp.path()).unwrap();
+    let (temp, mut journal) = new_journal();
     journal.append(log_id(1, 1), body(1, 1000)).unwrap();
     assert!(
         journal.write_out(100).unwrap().is_none(),
@@ -195,8 +186,7 @@ fn syncs_keep_failing_after_the_first_failure() {
 
 #[test]
 fn a_last_chunk_without_a_header_is_removed() {
-    let temp = tempfile::tempdir().unwrap();
-    let mut journal = FileJournal::open(temp.path()).unwrap();
+    let (temp, mut journal) = new_journal();
     journal.append(log_id(1, 1), body(1, 1000)).unwrap();
     sync(&mut journal);
     let end = journal.bytes();
@@ -214,8 +204,7 @@ fn a_last_chunk_without_a_header_is_removed() {
 
 #[test]
 fn records_that_contradict_the_log_are_refused() {
-    let temp = tempfile::tempdir().unwrap();
-    let mut journal = FileJournal::open(temp.path()).unwrap();
+    let (_temp, mut journal) = new_journal();
     journal.save_vote(Vote::new(3, 1)).unwrap();
     for index in 5..=9 {
         journal.append(log_id(2, index), body(index, 10)).unwrap();
@@ -238,8 +227,7 @@ fn records_that_contradict_the_log_are_refused() {
 /// Appending a long record does not sync it; the chunk is closed with a later one.
 #[test]
 fn a_long_record_defers_chunk_rotation_to_the_next_append() {
-    let temp = tempfile::tempdir().unwrap();
-    let mut journal = FileJournal::open(temp.path()).unwrap();
+    let (temp, mut journal) = new_journal();
     let long = SYNCED_HERE_MAX + CHUNK_BYTES as usize;
     journal.append(log_id(1, 1), body(1, long)).unwrap();
     assert_eq!(journal.closed.len(), 0);

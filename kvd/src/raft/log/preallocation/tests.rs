@@ -1,11 +1,11 @@
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::sync::mpsc;
 
 use bytes::Bytes;
 use rand::{Rng as _, SeedableRng as _, rngs::StdRng};
 
 use super::*;
+use crate::raft::fixtures::{new_journal, sync};
 use crate::raft::log::chunk::chunks;
 use crate::raft::log::journal::Journal as _;
 use crate::raft::log::record::Body;
@@ -14,13 +14,6 @@ use crate::raft::types::log_id;
 
 fn body(of: u64, len: usize) -> Body {
     Body(Bytes::from(vec![of as u8 | 1; len]))
-}
-
-fn sync(journal: &mut FileJournal) {
-    let (done, wait) = mpsc::channel();
-    let done = Box::new(move |result| done.send(result).unwrap());
-    journal.flush(done).unwrap();
-    wait.recv().unwrap().unwrap();
 }
 
 fn add(journal: &mut FileJournal, indexes: std::ops::RangeInclusive<u64>, len: usize) {
@@ -66,8 +59,7 @@ fn length(dir: &Path) -> u64 {
 
 #[test]
 fn short_flushes_do_not_change_the_file_length() {
-    let temp = tempfile::tempdir().unwrap();
-    let mut journal = FileJournal::open(temp.path()).unwrap();
+    let (temp, mut journal) = new_journal();
     add(&mut journal, 1..=1, 100);
     let long = length(temp.path());
     assert!(long >= STEP);
@@ -98,8 +90,7 @@ fn short_flushes_do_not_change_the_file_length() {
 
 #[test]
 fn preallocated_zeros_are_reused_after_a_kill() {
-    let temp = tempfile::tempdir().unwrap();
-    let mut journal = FileJournal::open(temp.path()).unwrap();
+    let (temp, mut journal) = new_journal();
     add(&mut journal, 1..=9, 300);
     let (copy, bytes) = killed(&journal, temp.path());
     assert!(bytes.ends_with(&[0; 100_000]));
@@ -113,8 +104,7 @@ fn preallocated_zeros_are_reused_after_a_kill() {
 
 #[test]
 fn a_partial_flush_is_truncated_in_any_sector_order() {
-    let temp = tempfile::tempdir().unwrap();
-    let mut journal = FileJournal::open(temp.path()).unwrap();
+    let (temp, mut journal) = new_journal();
     add(&mut journal, 1..=5, 333);
     let (_, before) = killed(&journal, temp.path());
     let from = journal.bytes() as usize / SECTOR;
@@ -146,8 +136,7 @@ fn a_partial_flush_is_truncated_in_any_sector_order() {
 
 #[test]
 fn a_record_torn_within_a_sector_is_truncated() {
-    let temp = tempfile::tempdir().unwrap();
-    let mut journal = FileJournal::open(temp.path()).unwrap();
+    let (temp, mut journal) = new_journal();
     add(&mut journal, 1..=3, 50);
     let (from, to) = (journal.bytes() as usize, {
         add(&mut journal, 4..=4, 50);
@@ -165,8 +154,7 @@ fn a_record_torn_within_a_sector_is_truncated() {
 
 #[test]
 fn corruption_of_synced_records_is_not_mistaken_for_a_torn_tail() {
-    let temp = tempfile::tempdir().unwrap();
-    let mut journal = FileJournal::open(temp.path()).unwrap();
+    let (temp, mut journal) = new_journal();
     add(&mut journal, 1..=40, 333);
     let used = journal.bytes() as usize;
     let (_, bytes) = killed(&journal, temp.path());

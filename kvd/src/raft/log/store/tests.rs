@@ -1,20 +1,17 @@
 use std::sync::atomic::AtomicUsize;
 use std::sync::mpsc;
 
-use bytes::Bytes;
-use openraft::EntryPayload;
 use openraft::storage::RaftLogStorageExt as _;
+use tokio::task::JoinHandle;
 
 use super::super::journal::{Flushed, MemoryDisk, MemoryJournal, SyncJob, Visit};
 use super::*;
-use crate::raft::types::{Proposal, log_id};
+use crate::env::spawn;
+use crate::raft::fixtures::{entry_of, log_over};
+use crate::raft::types::log_id;
 
 fn entry(term: u64, index: u64) -> Entry {
-    let payload = EntryPayload::Normal(Proposal::new(Bytes::from(vec![index as u8; 1000])));
-    Entry {
-        log_id: log_id(term, index),
-        payload,
-    }
+    entry_of(term, index, vec![index as u8; 1000])
 }
 
 fn ignore() -> OnFatal {
@@ -29,7 +26,7 @@ fn identity() -> Identity {
     }
 }
 
-fn open(dir: &Path) -> Result<LogStore, OpenError> {
+pub(in crate::raft::log) fn open(dir: &Path) -> Result<LogStore, OpenError> {
     LogStore::open(dir, identity(), ignore())
 }
 
@@ -121,24 +118,16 @@ async fn an_open_log_cannot_be_opened_again() {
 #[tokio::test]
 async fn a_log_of_another_cluster_or_node_is_refused() {
     let dir = files(1).await;
-    let other = Identity {
-        cluster: 8,
-        ..identity()
-    };
-    let error = LogStore::open(dir.path(), other, ignore())
-        .err()
-        .unwrap()
-        .to_string();
-    assert!(error.contains("cluster is"), "{error}");
-    let other = Identity {
-        node: 10,
-        ..identity()
-    };
-    let error = LogStore::open(dir.path(), other, ignore())
-        .err()
-        .unwrap()
-        .to_string();
-    assert!(error.contains("node is"), "{error}");
+    for (cluster, node, reason) in [(8, 9, "cluster is"), (7, 10, "node is")] {
+        let other = Identity {
+            cluster,
+            node,
+            ..identity()
+        };
+        let opened = LogStore::open(dir.path(), other, ignore());
+        let error = opened.err().unwrap().to_string();
+        assert!(error.contains(reason), "{error}");
+    }
 }
 
 #[tokio::test]
@@ -211,13 +200,8 @@ async fn reads_stop_at_their_budget_but_give_at_least_one_entry() {
     let dir = tempfile::tempdir().unwrap();
     let mut log = open(dir.path()).unwrap();
     for index in 0..5 {
-        let payload = EntryPayload::Normal(Proposal::new(Bytes::from(vec![7; 600 * 1024])));
-        log.blocking_append([Entry {
-            log_id: log_id(1, index),
-            payload,
-        }])
-        .await
-        .unwrap();
+        let entry = entry_of(1, index, vec![7; 600 * 1024]);
+        log.blocking_append([entry]).await.unwrap();
     }
     assert_eq!(log.limited_get_log_entries(0, 5).await.unwrap().len(), 1);
     assert_eq!(log.try_get_log_entries(0..5).await.unwrap().len(), 5);
@@ -226,13 +210,39 @@ async fn reads_stop_at_their_budget_but_give_at_least_one_entry() {
     assert!(streamed.iter().all(Result::is_ok));
 }
 
-/// A journal whose flushes end only when the test completes them.
-struct Held {
+/// A memory journal whose flushes and inline syncs the test controls.
+#[derive(Default)]
+struct Staged {
     inner: MemoryJournal,
-    flushes: mpsc::Sender<Flushed>,
+    /// Receives the flushes, which then end only when the test completes them.
+    held: Option<mpsc::Sender<Flushed>>,
+    flushes: Arc<AtomicUsize>,
+    /// The result of an inline sync. Without it there are none.
+    inline: Option<fn() -> io::Result<()>>,
 }
 
-impl Journal for Held {
+impl Staged {
+    fn held() -> (Self, mpsc::Receiver<Flushed>) {
+        let (flushes, begun) = mpsc::channel();
+        let journal = Staged {
+            held: Some(flushes),
+            ..Staged::default()
+        };
+        (journal, begun)
+    }
+
+    /// Also returns the count of its flushes.
+    fn inline(result: fn() -> io::Result<()>) -> (Self, Arc<AtomicUsize>) {
+        let journal = Staged {
+            inline: Some(result),
+            ..Staged::default()
+        };
+        let flushes = journal.flushes.clone();
+        (journal, flushes)
+    }
+}
+
+impl Journal for Staged {
     fn append(&mut self, id: LogId, body: Body) -> io::Result<()> {
         self.inner.append(id, body)
     }
@@ -249,9 +259,16 @@ impl Journal for Held {
         self.inner.save_committed(committed)
     }
     fn flush(&mut self, done: Flushed) -> io::Result<()> {
-        self.flushes
-            .send(done)
-            .map_err(|_| io::Error::other("the test has ended"))
+        self.flushes.fetch_add(1, Ordering::Relaxed);
+        match &self.held {
+            Some(held) => held
+                .send(done)
+                .map_err(|_| io::Error::other("the test has ended")),
+            None => self.inner.flush(done),
+        }
+    }
+    fn write_out(&mut self, _bytes_max: usize) -> io::Result<Option<SyncJob>> {
+        Ok(self.inline.map(|sync| Box::new(sync) as SyncJob))
     }
     fn read(&self, from: u64, to: u64, visit: Visit<'_>) -> io::Result<()> {
         self.inner.read(from, to, visit)
@@ -265,44 +282,39 @@ impl Journal for Held {
 }
 
 pub(crate) fn held() -> (LogStore, mpsc::Receiver<Flushed>) {
-    let (flushes, begun) = mpsc::channel();
-    let journal = Held {
-        inner: MemoryJournal::open(MemoryDisk::default()),
-        flushes,
-    };
-    (LogStore::over(Box::new(journal), ignore()), begun)
+    let (journal, begun) = Staged::held();
+    (log_over(journal), begun)
+}
+
+/// A log, and how often it has reported a failure.
+fn watched(journal: Staged) -> (LogStore, Arc<AtomicUsize>) {
+    let told = Arc::new(AtomicUsize::new(0));
+    let count = told.clone();
+    let fatal: OnFatal = Arc::new(move |_| {
+        count.fetch_add(1, Ordering::Relaxed);
+    });
+    (LogStore::over(Box::new(journal), fatal), told)
 }
 
 #[tokio::test]
 async fn writes_complete_only_after_their_flush() {
     let (log, begun) = held();
+    let waits_for_flush = async |write: JoinHandle<io::Result<()>>| {
+        tokio::task::yield_now().await;
+        let flush = begun.recv().unwrap();
+        tokio::task::yield_now().await;
+        assert!(!write.is_finished());
+        flush(Ok(()));
+        write.await.unwrap().unwrap();
+    };
     let mut own = log.clone();
-    let vote = crate::env::spawn(async move { own.save_vote(&Vote::new(1, 9)).await });
-    tokio::task::yield_now().await;
-    let flush = begun.recv().unwrap();
-    tokio::task::yield_now().await;
-    assert!(!vote.is_finished());
-    flush(Ok(()));
-    vote.await.unwrap().unwrap();
-
+    waits_for_flush(spawn(async move { own.save_vote(&Vote::new(1, 9)).await })).await;
     let mut own = log.clone();
-    let append = crate::env::spawn(async move { own.blocking_append([entry(1, 0)]).await });
-    tokio::task::yield_now().await;
-    let flush = begun.recv().unwrap();
-    tokio::task::yield_now().await;
-    assert!(!append.is_finished());
-    flush(Ok(()));
-    append.await.unwrap().unwrap();
+    let append = async move { own.blocking_append([entry(1, 0)]).await };
+    waits_for_flush(spawn(async { append.await.map_err(io::Error::other) })).await;
     log.wait_flushed(0).await.unwrap();
-
     let mut own = log.clone();
-    let truncate = crate::env::spawn(async move { own.truncate_after(None).await });
-    tokio::task::yield_now().await;
-    let flush = begun.recv().unwrap();
-    tokio::task::yield_now().await;
-    assert!(!truncate.is_finished());
-    flush(Ok(()));
-    truncate.await.unwrap().unwrap();
+    waits_for_flush(spawn(async move { own.truncate_after(None).await })).await;
 }
 
 #[tokio::test]
@@ -341,10 +353,7 @@ async fn a_short_append_can_be_durable_when_it_returns() {
             .unwrap();
         assert_eq!(log.flushed(), index + 1);
     }
-    let long = Entry {
-        log_id: log_id(1, 10),
-        payload: EntryPayload::Normal(Proposal::new(Bytes::from(vec![1; 64 << 10]))),
-    };
+    let long = entry_of(1, 10, vec![1; 64 << 10]);
     log.blocking_append([long]).await.unwrap();
     assert_eq!(log.phases().fsync.count(), 11);
     drop(log);
@@ -352,57 +361,10 @@ async fn a_short_append_can_be_durable_when_it_returns() {
     assert_eq!(log.try_get_log_entries(..).await.unwrap().len(), 11);
 }
 
-/// A journal whose inline syncs return this result, and that counts its flushes.
-struct InPlace(MemoryJournal, fn() -> io::Result<()>, Arc<AtomicUsize>);
-
-impl Journal for InPlace {
-    fn append(&mut self, id: LogId, body: Body) -> io::Result<()> {
-        self.0.append(id, body)
-    }
-    fn truncate_after(&mut self, last: Option<LogId>) -> io::Result<()> {
-        self.0.truncate_after(last)
-    }
-    fn purge(&mut self, upto: LogId) -> io::Result<()> {
-        self.0.purge(upto)
-    }
-    fn save_vote(&mut self, vote: Vote) -> io::Result<()> {
-        self.0.save_vote(vote)
-    }
-    fn save_committed(&mut self, committed: LogId) -> io::Result<()> {
-        self.0.save_committed(committed)
-    }
-    fn flush(&mut self, done: Flushed) -> io::Result<()> {
-        self.2.fetch_add(1, Ordering::Relaxed);
-        self.0.flush(done)
-    }
-    fn write_out(&mut self, _bytes_max: usize) -> io::Result<Option<SyncJob>> {
-        Ok(Some(Box::new(self.1)))
-    }
-    fn read(&self, from: u64, to: u64, visit: Visit<'_>) -> io::Result<()> {
-        self.0.read(from, to, visit)
-    }
-    fn state(&self) -> JournalState {
-        self.0.state()
-    }
-    fn bytes(&self) -> u64 {
-        self.0.bytes()
-    }
-}
-
 #[tokio::test]
 async fn a_failed_inline_sync_is_fatal() {
-    let told = Arc::new(AtomicUsize::new(0));
-    let count = told.clone();
-    let fatal: OnFatal = Arc::new(move |_| {
-        count.fetch_add(1, Ordering::Relaxed);
-    });
-    let flushes = Arc::new(AtomicUsize::new(0));
-    let journal = InPlace(
-        MemoryJournal::open(MemoryDisk::default()),
-        || Err(io::Error::other("no such luck")),
-        flushes.clone(),
-    );
-    let mut log = LogStore::over(Box::new(journal), fatal);
+    let (journal, flushes) = Staged::inline(|| Err(io::Error::other("no such luck")));
+    let (mut log, told) = watched(journal);
     log.sync_in_place(64 << 10);
     assert!(log.blocking_append([entry(1, 0)]).await.is_err());
     assert_eq!(log.flushed(), 0);
@@ -414,13 +376,8 @@ async fn a_failed_inline_sync_is_fatal() {
 
 #[tokio::test]
 async fn inline_sync_is_skipped_after_a_slow_sync() {
-    let flushes = Arc::new(AtomicUsize::new(0));
-    let journal = InPlace(
-        MemoryJournal::open(MemoryDisk::default()),
-        || Ok(()),
-        flushes.clone(),
-    );
-    let mut log = LogStore::over(Box::new(journal), ignore());
+    let (journal, flushes) = Staged::inline(|| Ok(()));
+    let mut log = log_over(journal);
     log.sync_in_place(64 << 10);
     log.blocking_append([entry(1, 0)]).await.unwrap();
     assert_eq!(flushes.load(Ordering::Relaxed), 0);
@@ -435,23 +392,14 @@ async fn inline_sync_is_skipped_after_a_slow_sync() {
 
 #[tokio::test]
 async fn a_failed_flush_is_fatal() {
-    let told = Arc::new(AtomicUsize::new(0));
-    let (flushes, begun) = mpsc::channel();
-    let journal = Held {
-        inner: MemoryJournal::open(MemoryDisk::default()),
-        flushes,
-    };
-    let count = told.clone();
-    let fatal: OnFatal = Arc::new(move |_| {
-        count.fetch_add(1, Ordering::Relaxed);
-    });
-    let mut log = LogStore::over(Box::new(journal), fatal);
+    let (journal, begun) = Staged::held();
+    let (mut log, told) = watched(journal);
     let mut own = log.clone();
-    let append = crate::env::spawn(async move { own.blocking_append([entry(1, 0)]).await });
+    let append = spawn(async move { own.blocking_append([entry(1, 0)]).await });
     tokio::task::yield_now().await;
     let flush = begun.recv().unwrap();
     let mut own = log.clone();
-    let second = crate::env::spawn(async move { own.blocking_append([entry(1, 1)]).await });
+    let second = spawn(async move { own.blocking_append([entry(1, 1)]).await });
     tokio::task::yield_now().await;
     flush(Err(io::Error::other("no such luck")));
     assert!(append.await.unwrap().is_err());
@@ -468,10 +416,10 @@ async fn a_failed_flush_is_fatal() {
 #[tokio::test]
 async fn a_memory_log_keeps_flushed_entries_after_reopening() {
     let disk = MemoryDisk::default();
-    let mut log = LogStore::over(Box::new(MemoryJournal::open(disk.clone())), ignore());
+    let mut log = log_over(MemoryJournal::open(disk.clone()));
     log.blocking_append([entry(1, 0)]).await.unwrap();
     drop(log);
-    let mut log = LogStore::over(Box::new(MemoryJournal::open(disk)), ignore());
+    let mut log = log_over(MemoryJournal::open(disk));
     assert_eq!(log.try_get_log_entries(..).await.unwrap().len(), 1);
 }
 
@@ -493,11 +441,7 @@ async fn a_tail_that_conflicts_with_a_snapshot_is_truncated_to_the_commit_index(
 
 /// Entries of a megabyte each, so that the log's cache is soon full.
 fn large(term: u64, index: u64) -> Entry {
-    let payload = EntryPayload::Normal(Proposal::new(Bytes::from(vec![index as u8; 1 << 20])));
-    Entry {
-        log_id: log_id(term, index),
-        payload,
-    }
+    entry_of(term, index, vec![index as u8; 1 << 20])
 }
 
 #[tokio::test]
