@@ -23,4 +23,4 @@ mod throttle;
 #[cfg(test)]
 mod flusher_tests;
 #[cfg(test)]
-mod suite_tests;
+pub(super) mod suite_tests;

@@ -44,7 +44,7 @@ pub(super) fn log_of_everything() -> LogStore {
 }
 
 /// A state machine over an empty memory engine, with its files in `dir`.
-fn machine(log: LogStore, dir: &Path) -> StateMachine {
+pub(in crate::raft) fn machine(log: LogStore, dir: &Path) -> StateMachine {
     machine_over(Arc::new(MemoryEngine::new()), log, dir, Arc::new(Unseen))
 }
 

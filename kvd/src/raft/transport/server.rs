@@ -9,12 +9,8 @@ use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt as _, StreamExt as _, stream};
 use openraft::Raft;
 use openraft::base::BoxStream;
-use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, StreamAppendResult, TransferLeaderRequest,
-    TransferLeaderResponse, VoteRequest, VoteResponse,
-};
+use openraft::raft::{AppendEntriesResponse, VoteRequest, VoteResponse};
 use openraft::storage::RaftStateMachine;
-use openraft::type_config::alias::SnapshotOf;
 use tokio::io::WriteHalf;
 use tokio::runtime::Handle;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot, watch};
@@ -25,9 +21,11 @@ use super::frame::{Burst, FLAG_FAILED, FLAG_RESPONSE, Frame, WireError};
 use super::handshake::{Conn, HandshakeError, accept};
 use super::link::{BURST_BYTES, put_failure};
 use super::message::{
-    APPEND, CALL, KEEPALIVE, PRE_VOTE, TRANSFER, VOTE, put_appended, put_transferred,
-    put_vote_response, read_append, read_transfer, read_vote_request,
+    APPEND, Append, Appended, CALL, KEEPALIVE, PRE_VOTE, TRANSFER, Transfer, Transferred, VOTE,
+    put_appended, put_transferred, put_vote_response, read_append, read_transfer,
+    read_vote_request,
 };
+use super::transfer::Snapshot;
 use super::{ConnKind, Context, Throttle, transfer};
 use crate::env::{self, BoxFuture, Listener, Stream};
 use crate::raft::codec::Malformed;
@@ -48,88 +46,57 @@ impl PortError {
     }
 }
 
+pub(super) type Handled<T> = BoxFuture<'static, Result<T, PortError>>;
+pub(super) type Responses = BoxStream<'static, Result<Appended, PortError>>;
+
 /// The transport's interface to this node's Raft.
 pub trait RaftPort: Send + Sync {
     /// Handles a stream of appends and responds to each, in order, once it is durable. The
     /// responses end after the first failure.
-    fn stream_append(
-        &self,
-        requests: BoxStream<'static, AppendEntriesRequest<TypeConfig>>,
-    ) -> BoxStream<'static, Result<StreamAppendResult<TypeConfig>, PortError>>;
+    fn stream_append(&self, requests: BoxStream<'static, Append>) -> Responses;
 
     /// Handles a single append, which is a heartbeat.
-    fn append(
-        &self,
-        request: AppendEntriesRequest<TypeConfig>,
-    ) -> BoxFuture<'static, Result<AppendEntriesResponse<TypeConfig>, PortError>>;
+    fn append(&self, request: Append) -> Handled<AppendEntriesResponse<TypeConfig>>;
 
     /// Handles a vote request.
-    fn vote(
-        &self,
-        request: VoteRequest<TypeConfig>,
-    ) -> BoxFuture<'static, Result<VoteResponse<TypeConfig>, PortError>>;
+    fn vote(&self, request: VoteRequest<TypeConfig>) -> Handled<VoteResponse<TypeConfig>>;
 
     /// Handles a pre-vote, which changes no state.
-    fn pre_vote(
-        &self,
-        request: VoteRequest<TypeConfig>,
-    ) -> BoxFuture<'static, Result<VoteResponse<TypeConfig>, PortError>>;
+    fn pre_vote(&self, request: VoteRequest<TypeConfig>) -> Handled<VoteResponse<TypeConfig>>;
 
     /// Handles a leadership transfer, to this node or another.
-    fn transfer_leader(
-        &self,
-        request: TransferLeaderRequest<TypeConfig>,
-    ) -> BoxFuture<'static, Result<TransferLeaderResponse<TypeConfig>, PortError>>;
+    fn transfer_leader(&self, request: Transfer) -> Handled<Transferred>;
 
     /// Installs a fully received snapshot and returns this node's vote.
-    fn install(
-        &self,
-        vote: Vote,
-        snapshot: SnapshotOf<TypeConfig, SnapshotData>,
-    ) -> BoxFuture<'static, Result<Vote, PortError>>;
+    fn install(&self, vote: Vote, snapshot: Snapshot) -> Handled<Vote>;
 }
 
 impl<SM> RaftPort for Raft<TypeConfig, SM>
 where
     SM: RaftStateMachine<TypeConfig, SnapshotData = SnapshotData>,
 {
-    fn stream_append(
-        &self,
-        requests: BoxStream<'static, AppendEntriesRequest<TypeConfig>>,
-    ) -> BoxStream<'static, Result<StreamAppendResult<TypeConfig>, PortError>> {
+    fn stream_append(&self, requests: BoxStream<'static, Append>) -> Responses {
         Raft::stream_append(self, requests)
             .map(|answer| answer.map_err(PortError::new))
             .boxed()
     }
 
-    fn append(
-        &self,
-        request: AppendEntriesRequest<TypeConfig>,
-    ) -> BoxFuture<'static, Result<AppendEntriesResponse<TypeConfig>, PortError>> {
+    fn append(&self, request: Append) -> Handled<AppendEntriesResponse<TypeConfig>> {
         let raft = self.clone();
         Box::pin(async move { raft.append_entries(request).await.map_err(PortError::new) })
     }
 
-    fn vote(
-        &self,
-        request: VoteRequest<TypeConfig>,
-    ) -> BoxFuture<'static, Result<VoteResponse<TypeConfig>, PortError>> {
+    fn vote(&self, request: VoteRequest<TypeConfig>) -> Handled<VoteResponse<TypeConfig>> {
         let raft = self.clone();
         Box::pin(async move { raft.vote(request).await.map_err(PortError::new) })
     }
 
-    fn pre_vote(
-        &self,
-        request: VoteRequest<TypeConfig>,
-    ) -> BoxFuture<'static, Result<VoteResponse<TypeConfig>, PortError>> {
+    fn pre_vote(&self, request: VoteRequest<TypeConfig>) -> Handled<VoteResponse<TypeConfig>> {
         let raft = self.clone();
         Box::pin(async move { raft.pre_vote(request).await.map_err(PortError::new) })
     }
 
-    fn transfer_leader(
-        &self,
-        request: TransferLeaderRequest<TypeConfig>,
-    ) -> BoxFuture<'static, Result<TransferLeaderResponse<TypeConfig>, PortError>> {
+    fn transfer_leader(&self, request: Transfer) -> Handled<Transferred> {
         let raft = self.clone();
         Box::pin(async move {
             raft.handle_transfer_leader(request)
@@ -138,11 +105,7 @@ where
         })
     }
 
-    fn install(
-        &self,
-        vote: Vote,
-        snapshot: SnapshotOf<TypeConfig, SnapshotData>,
-    ) -> BoxFuture<'static, Result<Vote, PortError>> {
+    fn install(&self, vote: Vote, snapshot: Snapshot) -> Handled<Vote> {
         let raft = self.clone();
         Box::pin(async move {
             let installed = raft.install_full_snapshot(vote, snapshot).await;
@@ -176,7 +139,7 @@ impl RaftSlot {
         self.0.port.read().expect("no panic while held").clone()
     }
 
-    fn hear(&self, append: &AppendEntriesRequest<TypeConfig>) {
+    fn hear(&self, append: &Append) {
         let heard = (append.vote.leader_id.term, Instant::now());
         *self.0.heard.lock().expect("no panic while held") = Some(heard);
     }
@@ -546,8 +509,8 @@ async fn serve_appends(service: &Service, conn: Conn) -> Result<(), WireError> {
 }
 
 struct AppendStream {
-    requests: mpsc::Sender<AppendEntriesRequest<TypeConfig>>,
-    answers: BoxStream<'static, Result<StreamAppendResult<TypeConfig>, PortError>>,
+    requests: mpsc::Sender<Append>,
+    answers: Responses,
 }
 
 impl AppendStream {
@@ -678,7 +641,7 @@ fn control_answer(
     let port = service.raft.get().ok_or("not ready");
     fn answer<T: Send + 'static>(
         port: Result<Arc<dyn RaftPort>, &'static str>,
-        ask: impl FnOnce(&dyn RaftPort) -> BoxFuture<'static, Result<T, PortError>>,
+        ask: impl FnOnce(&dyn RaftPort) -> Handled<T>,
         encode: impl FnOnce(&mut Vec<u8>, T) + Send + 'static,
     ) -> BoxFuture<'static, Answer> {
         let asked = port.map(|port| ask(&*port));

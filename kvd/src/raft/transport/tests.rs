@@ -8,12 +8,13 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 use bytes::Bytes;
 use futures_util::{FutureExt as _, StreamExt as _, stream};
+use kvd_core::keyspace::View;
 use openraft::base::BoxStream;
 use openraft::errors::{ClientWriteError, RPCError, RaftError};
 use openraft::network::RPCOption;
 use openraft::raft::*;
 use openraft::type_config::alias::SnapshotOf;
-use openraft::{EntryPayload, RaftNetworkFactory as _, RaftNetworkV2 as _};
+use openraft::{RaftNetworkFactory as _, RaftNetworkV2 as _};
 use rand::rngs::StdRng;
 use rand::{Rng as _, SeedableRng as _};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -21,19 +22,26 @@ use tokio::sync::{Notify, mpsc, oneshot};
 use tokio::time::{Instant, timeout};
 
 use super::frame::{Burst, FrameReader, HEAD_BYTES, parse};
+use super::message::{Append, Appended, Transfer, Transferred};
+use super::server::{Handled, Responses};
+use super::transfer::Snapshot;
 use super::*;
 use crate::data_dir::incarnation::Incarnations;
 use crate::env;
 use crate::env::{BoxFuture, Listener, Random, Stream, Tcp};
-use crate::raft::log::Hold;
+use crate::raft::apply::suite_tests::machine;
+use crate::raft::fixtures::{entry_of, group, log_over, stamp};
+use crate::raft::log::{Hold, MemoryJournal};
 use crate::raft::snapshot::spool::{
     SnapshotData, SnapshotMeta, SnapshotSink, SnapshotSource, Spool, SpoolWriter,
 };
-use crate::raft::{Entry, Member, NodeId, Proposal, Standing, TypeConfig, Vote, log_id};
+use crate::raft::{Member, NodeId, Proposal, Standing, TypeConfig, Vote, entry, log_id};
 
 const CLIENT: NodeId = 7;
 const SERVER: NodeId = 9;
 const PATIENCE: Duration = Duration::from_secs(20);
+
+type Answer = Result<Appended, RPCError<TypeConfig>>;
 
 /// In-process connections that fail like sockets: each end notices when the other closes.
 #[derive(Default)]
@@ -139,10 +147,7 @@ struct FakeRaft {
 struct FakePort(Arc<FakeRaft>);
 
 impl RaftPort for FakePort {
-    fn stream_append(
-        &self,
-        requests: BoxStream<'static, AppendEntriesRequest<TypeConfig>>,
-    ) -> BoxStream<'static, Result<StreamAppendResult<TypeConfig>, PortError>> {
+    fn stream_append(&self, requests: BoxStream<'static, Append>) -> Responses {
         let fake = self.0.clone();
         requests
             .then(move |request| {
@@ -173,43 +178,27 @@ impl RaftPort for FakePort {
             .boxed()
     }
 
-    fn append(
-        &self,
-        _request: AppendEntriesRequest<TypeConfig>,
-    ) -> BoxFuture<'static, Result<AppendEntriesResponse<TypeConfig>, PortError>> {
+    fn append(&self, _request: Append) -> Handled<AppendEntriesResponse<TypeConfig>> {
         if self.0.mute.load(Ordering::Relaxed) {
             return Box::pin(std::future::pending());
         }
         Box::pin(async { Ok(AppendEntriesResponse::Success) })
     }
 
-    fn vote(
-        &self,
-        request: VoteRequest<TypeConfig>,
-    ) -> BoxFuture<'static, Result<VoteResponse<TypeConfig>, PortError>> {
+    fn vote(&self, request: VoteRequest<TypeConfig>) -> Handled<VoteResponse<TypeConfig>> {
         Box::pin(async move { Ok(VoteResponse::new(request.vote, Some(log_id(1, 5)), true)) })
     }
 
-    fn pre_vote(
-        &self,
-        request: VoteRequest<TypeConfig>,
-    ) -> BoxFuture<'static, Result<VoteResponse<TypeConfig>, PortError>> {
+    fn pre_vote(&self, request: VoteRequest<TypeConfig>) -> Handled<VoteResponse<TypeConfig>> {
         Box::pin(async move { Ok(VoteResponse::new(request.vote, None, false)) })
     }
 
-    fn transfer_leader(
-        &self,
-        request: TransferLeaderRequest<TypeConfig>,
-    ) -> BoxFuture<'static, Result<TransferLeaderResponse<TypeConfig>, PortError>> {
+    fn transfer_leader(&self, request: Transfer) -> Handled<Transferred> {
         let (expected, actual) = (request.last_log_id().copied(), None);
         Box::pin(async move { Ok(Err(TransferLeaderError::LogNotFlushed { expected, actual })) })
     }
 
-    fn install(
-        &self,
-        vote: Vote,
-        snapshot: SnapshotOf<TypeConfig, SnapshotData>,
-    ) -> BoxFuture<'static, Result<Vote, PortError>> {
+    fn install(&self, vote: Vote, snapshot: Snapshot) -> Handled<Vote> {
         let SnapshotData::Spool(spool) = snapshot.snapshot else {
             panic!("received as a file")
         };
@@ -363,17 +352,26 @@ impl World {
         Arc::new(context(&self.net, identity(CLIENT, 1)))
     }
 
-    fn member(&self) -> Member {
-        Member {
-            raft_addr: self.addr.clone(),
-            ..Member::default()
-        }
+    fn peers(&self) -> Peers {
+        Peers::new(self.client(), Arc::default())
     }
 
     async fn peer(&self) -> PeerConn {
-        Peers::new(self.client(), Arc::default())
-            .new_client(SERVER, &self.member())
-            .await
+        self.peers().new_client(SERVER, &member(&self.addr)).await
+    }
+
+    /// Sends a snapshot, which Raft believes to end at `index`. Returns the sender's file.
+    async fn send_snapshot(&self, index: u64, bytes: Vec<u8>) -> PathBuf {
+        let out = self.dir.path().join("out");
+        let snapshot = SnapshotOf::<TypeConfig, _> {
+            meta: meta(index),
+            snapshot: SnapshotData::Live(Arc::new(Live(out.clone(), bytes))),
+        };
+        let (vote, member) = (Vote::new_committed(2, CLIENT), member(&self.addr));
+        let mut peer = self.peers().new_snapshot_client(SERVER, &member).await;
+        let sent = peer.full_snapshot(vote, snapshot, std::future::pending(), option());
+        assert_eq!(sent.await.unwrap().vote, vote);
+        out
     }
 
     async fn stop(mut self) {
@@ -386,15 +384,45 @@ fn nets() -> [Arc<dyn Net>; 2] {
     [Arc::new(Tcp), Arc::new(MemoryNet::default())]
 }
 
+fn member(addr: &str) -> Member {
+    Member {
+        raft_addr: addr.to_owned(),
+        ..Member::default()
+    }
+}
+
+/// The answers to a stream of appends.
+async fn answers_to(
+    peer: &mut PeerConn,
+    requests: impl IntoIterator<Item = Append>,
+) -> Vec<Answer> {
+    let requests = stream::iter(Vec::from_iter(requests));
+    let answers = peer.stream_append(requests, option()).await.unwrap();
+    timeout(PATIENCE, answers.collect()).await.unwrap()
+}
+
+#[track_caller]
+fn assert_appended(answers: &[Answer], count: usize) {
+    let is_appended = |answer: &Answer| matches!(answer, Ok(Ok(_)));
+    assert!(
+        answers.len() == count && answers.iter().all(is_appended),
+        "{answers:?}"
+    );
+}
+
+/// The bytes of a frame.
+fn framed(kind: u8, fill: impl FnOnce(&mut Burst)) -> Vec<u8> {
+    let mut burst = Burst::default();
+    burst.frame(kind, 0, 0, 0, 1 << 20, fill).unwrap();
+    burst.to_vec()
+}
+
 fn option() -> RPCOption {
     RPCOption::new(PATIENCE)
 }
 
-fn append(from: u64, count: u64, bytes: usize) -> AppendEntriesRequest<TypeConfig> {
-    let entry = |index| Entry {
-        log_id: log_id(2, index),
-        payload: EntryPayload::Normal(Proposal::new(vec![index as u8; bytes].into())),
-    };
+fn append(from: u64, count: u64, bytes: usize) -> Append {
+    let entry = |index| entry_of(2, index, vec![index as u8; bytes]);
     AppendEntriesRequest {
         vote: Vote::new_committed(2, CLIENT),
         prev_log_id: from.checked_sub(1).map(|index| log_id(2, index)),
@@ -423,16 +451,9 @@ async fn votes_heartbeats_and_transfers_are_answered() {
             Err(TransferLeaderError::LogNotFlushed { expected: Some(id), actual: None })
                 if id == log_id(2, 8)
         ));
-        let mut heart = Peers::new(world.client(), Arc::default())
-            .new_heartbeat_client(SERVER, &world.member())
-            .await;
-        let beat = stream::iter([append(5, 0, 0)]);
-        let answers: Vec<_> = heart
-            .stream_append(beat, option())
-            .await
-            .unwrap()
-            .collect()
-            .await;
+        let member = member(&world.addr);
+        let mut heart = world.peers().new_heartbeat_client(SERVER, &member).await;
+        let answers = answers_to(&mut heart, [append(5, 0, 0)]).await;
         assert!(
             matches!(&answers[..], [Ok(Ok(Some(id)))] if *id == log_id(2, 4)),
             "{answers:?}"
@@ -453,16 +474,9 @@ async fn pipelined_appends_keep_their_order_and_match_their_answers() {
         let (count, each) = (500, 3);
         // Mostly small entries, and some large enough to be written without a copy.
         let bytes = |i: u64| if i.is_multiple_of(50) { 300_000 } else { 20 };
-        let requests: Vec<_> = (0..count)
-            .map(|i| append(i * each, each, bytes(i)))
-            .collect();
-        let answers = peer
-            .stream_append(stream::iter(requests), option())
-            .await
-            .unwrap();
-        let matched: Vec<_> = timeout(PATIENCE, answers.map(|a| a.unwrap().unwrap()).collect())
-            .await
-            .unwrap();
+        let requests = (0..count).map(|i| append(i * each, each, bytes(i)));
+        let answers = answers_to(&mut peer, requests).await.into_iter();
+        let matched: Vec<_> = answers.map(|answer| answer.unwrap().unwrap()).collect();
         let right: Vec<_> = (1..=count).map(|i| Some(log_id(2, i * each - 1))).collect();
         assert_eq!(matched, right);
         assert_eq!(
@@ -470,20 +484,14 @@ async fn pipelined_appends_keep_their_order_and_match_their_answers() {
             Vec::from_iter(0..count * each)
         );
         // The connection is still good for another stream.
-        let again = stream::iter([append(count * each, 1, 1)]);
-        let answers: Vec<_> = peer
-            .stream_append(again, option())
-            .await
-            .unwrap()
-            .collect()
-            .await;
-        assert!(matches!(&answers[..], [Ok(Ok(_))]));
+        let answers = answers_to(&mut peer, [append(count * each, 1, 1)]).await;
+        assert_appended(&answers, 1);
         world.stop().await;
     }
 }
 
 /// An append without entries after the entry `last`: everything up to there is committed.
-fn news(last: u64) -> AppendEntriesRequest<TypeConfig> {
+fn news(last: u64) -> Append {
     AppendEntriesRequest {
         prev_log_id: Some(log_id(2, last)),
         leader_commit: Some(log_id(2, last)),
@@ -498,13 +506,8 @@ async fn a_commit_update_is_sent_with_the_next_entries() {
         let mut peer = world.peer().await;
         let mut second = append(1, 1, 8);
         second.leader_commit = Some(log_id(2, 0));
-        let requests = stream::iter([append(0, 1, 8), news(0), second]);
-        let answers = peer.stream_append(requests, option()).await.unwrap();
-        let answers: Vec<_> = timeout(PATIENCE, answers.collect()).await.unwrap();
-        assert!(
-            matches!(&answers[..], [Ok(Ok(_)), Ok(Ok(_))]),
-            "{answers:?}"
-        );
+        let answers = answers_to(&mut peer, [append(0, 1, 8), news(0), second]).await;
+        assert_appended(&answers, 2);
         assert_eq!(*world.fake.appended.lock().unwrap(), [0, 1]);
         assert_eq!(world.fake.committed.lock().unwrap()[1..], [Some(0)]);
         world.stop().await;
@@ -519,19 +522,11 @@ async fn a_commit_update_is_sent_alone_when_no_entries_follow() {
         let requests = stream::iter([append(0, 1, 8), news(0)]).chain(stream::pending());
         let answers = peer.stream_append(requests, option()).await.unwrap();
         let answers: Vec<_> = timeout(PATIENCE, answers.take(2).collect()).await.unwrap();
-        assert!(
-            matches!(&answers[..], [Ok(Ok(_)), Ok(Ok(_))]),
-            "{answers:?}"
-        );
+        assert_appended(&answers, 2);
         assert_eq!(world.fake.committed.lock().unwrap()[1..], [Some(0)]);
         // The end of a stream flushes a pending commit update.
-        let requests = stream::iter([append(1, 1, 8), news(1)]);
-        let answers = peer.stream_append(requests, option()).await.unwrap();
-        let answers: Vec<_> = timeout(PATIENCE, answers.collect()).await.unwrap();
-        assert!(
-            matches!(&answers[..], [Ok(Ok(_)), Ok(Ok(_))]),
-            "{answers:?}"
-        );
+        let answers = answers_to(&mut peer, [append(1, 1, 8), news(1)]).await;
+        assert_appended(&answers, 2);
         assert_eq!(world.fake.committed.lock().unwrap()[3..], [Some(1)]);
         world.stop().await;
     }
@@ -542,7 +537,7 @@ async fn a_commit_update_is_sent_at_once_for_a_waiting_reader() {
     let world = World::new(Arc::new(MemoryNet::default())).await;
     let standing = Arc::new(Standing::default());
     let mut peer = Peers::new(world.client(), standing.clone())
-        .new_client(SERVER, &world.member())
+        .new_client(SERVER, &member(&world.addr))
         .await;
     let requests = stream::iter([append(0, 1, 8), news(0)]).chain(stream::pending());
     let mut answers = peer.stream_append(requests, option()).await.unwrap();
@@ -571,27 +566,15 @@ async fn conflict_ends_the_stream_and_the_next_one_works() {
         let world = World::new(net).await;
         let mut peer = world.peer().await;
         world.fake.conflict_from.store(5, Ordering::Relaxed);
-        let requests = stream::iter((0..40).map(|i| append(i, 1, 8)));
-        let answers: Vec<_> = peer
-            .stream_append(requests, option())
-            .await
-            .unwrap()
-            .collect()
-            .await;
+        let answers = answers_to(&mut peer, (0..40).map(|i| append(i, 1, 8))).await;
         assert_eq!(answers.len(), 7, "{answers:?}");
         assert!(matches!(
             answers.last(),
             Some(Ok(Err(StreamAppendError::Conflict(id)))) if *id == log_id(2, 5)
         ));
         world.fake.conflict_from.store(0, Ordering::Relaxed);
-        let again = stream::iter((6..10).map(|i| append(i, 1, 8)));
-        let answers: Vec<_> = peer
-            .stream_append(again, option())
-            .await
-            .unwrap()
-            .collect()
-            .await;
-        assert!(answers.len() == 4 && answers.iter().all(|a| matches!(a, Ok(Ok(_)))));
+        let answers = answers_to(&mut peer, (6..10).map(|i| append(i, 1, 8))).await;
+        assert_appended(&answers, 4);
         world.stop().await;
     }
 }
@@ -679,13 +662,8 @@ async fn silent_connection_is_replaced_despite_short_call_timeouts() {
         }
     });
     let ctx = Arc::new(context(&net, identity(CLIENT, 1)));
-    let member = Member {
-        raft_addr: addr,
-        ..Member::default()
-    };
-    let mut peer = Peers::new(ctx, Arc::default())
-        .new_client(SERVER, &member)
-        .await;
+    let mut peers = Peers::new(ctx, Arc::default());
+    let mut peer = peers.new_client(SERVER, &member(&addr)).await;
     let again = async {
         while accepted.load(Ordering::Relaxed) < 2 {
             let option = RPCOption::new(Duration::from_millis(40));
@@ -772,20 +750,9 @@ async fn long_frames_arrive_over_a_slow_network() {
         let body = Bytes::from(vec![7; 2_000_000]);
         let answer = client.call(SERVER, &addr, body.clone(), PATIENCE).await;
         assert_eq!(answer, Ok(body));
-        let member = Member {
-            raft_addr: addr,
-            ..Member::default()
-        };
-        let mut peer = Peers::new(world.client(), Arc::default())
-            .new_client(SERVER, &member)
-            .await;
-        let requests = stream::iter([append(0, 1, 2_000_000), append(1, 1, 1)]);
-        let answers = peer.stream_append(requests, option()).await.unwrap();
-        let answers: Vec<_> = timeout(PATIENCE, answers.collect()).await.unwrap();
-        assert!(
-            matches!(&answers[..], [Ok(Ok(_)), Ok(Ok(_))]),
-            "{answers:?}"
-        );
+        let mut peer = world.peers().new_client(SERVER, &member(&addr)).await;
+        let answers = answers_to(&mut peer, [append(0, 1, 2_000_000), append(1, 1, 1)]).await;
+        assert_appended(&answers, 2);
         world.stop().await;
     }
 }
@@ -815,12 +782,8 @@ async fn call_errors_distinguish_lost_from_not_sent() {
     }
 }
 
-async fn refusal(world: &World, ctx: Context, target: NodeId) -> RefusalCode {
-    let client = RequestClient::new(Arc::new(ctx));
-    match client
-        .call(target, &world.addr, Bytes::new(), PATIENCE)
-        .await
-    {
+fn refusal(answer: Result<Bytes, CallError>) -> RefusalCode {
+    match answer {
         Err(CallError::Refused(refusal)) => refusal.code,
         other => panic!("not refused: {other:?}"),
     }
@@ -836,22 +799,16 @@ async fn wrong_cluster_target_and_secret_are_refused() {
             ctx.auth = auth;
             ctx
         };
-        assert_eq!(
-            refusal(&world, ctx(2, secret(b"sesame")), SERVER).await,
-            RefusalCode::Cluster
-        );
-        assert_eq!(
-            refusal(&world, ctx(1, secret(b"sesame")), 55).await,
-            RefusalCode::Target
-        );
-        assert_eq!(
-            refusal(&world, ctx(1, secret(b"guess")), SERVER).await,
-            RefusalCode::Auth
-        );
-        assert_eq!(
-            refusal(&world, ctx(1, Arc::new(NoAuth)), SERVER).await,
-            RefusalCode::Auth
-        );
+        for (dialer, target, code) in [
+            (ctx(2, secret(b"sesame")), SERVER, RefusalCode::Cluster),
+            (ctx(1, secret(b"sesame")), 55, RefusalCode::Target),
+            (ctx(1, secret(b"guess")), SERVER, RefusalCode::Auth),
+            (ctx(1, Arc::new(NoAuth)), SERVER, RefusalCode::Auth),
+        ] {
+            let client = RequestClient::new(Arc::new(dialer));
+            let answer = client.call(target, &world.addr, Bytes::new(), PATIENCE);
+            assert_eq!(refusal(answer.await), code);
+        }
         // First contact: neither the cluster nor the target is known.
         let client = RequestClient::new(Arc::new(ctx(0, secret(b"sesame"))));
         let met = client
@@ -885,13 +842,7 @@ fn hello_frame(change: impl FnOnce(&mut Vec<u8>)) -> Vec<u8> {
     body.extend_from_slice(&[1; 4]);
     body.extend_from_slice(&[0; 8]);
     change(&mut body);
-    let mut burst = Burst::default();
-    burst
-        .frame(1, 0, 0, 0, 1 << 20, |out| {
-            out.own().extend_from_slice(&body)
-        })
-        .unwrap();
-    burst.to_vec()
+    framed(1, |out| out.own().extend_from_slice(&body))
 }
 
 #[tokio::test]
@@ -993,10 +944,7 @@ async fn a_replayed_handshake_is_refused_on_both_sides() {
         let client = dialer();
         let call = client.call(SERVER, &addr, request, PATIENCE);
         let (answer, ()) = tokio::join!(call, replaying);
-        match answer {
-            Err(CallError::Refused(refusal)) => assert_eq!(refusal.code, RefusalCode::Auth),
-            other => panic!("not refused: {other:?}"),
-        }
+        assert_eq!(refusal(answer), RefusalCode::Auth);
         world.stop().await;
     }
 }
@@ -1029,14 +977,7 @@ async fn garbage_closes_only_its_own_connection() {
 
 #[test]
 fn damaged_messages_are_refused_without_a_panic() {
-    let mut burst = Burst::default();
-    let request = append(0, 3, 40);
-    burst
-        .frame(16, 0, 0, 1, 1 << 20, |out| {
-            message::put_append(out, &request)
-        })
-        .unwrap();
-    let good = burst.to_vec();
+    let good = framed(16, |out| message::put_append(out, &append(0, 3, 40)));
     fuzz_frames(&good);
     let mut random = StdRng::seed_from_u64(12);
     for _ in 0..20_000 {
@@ -1052,14 +993,8 @@ fn damaged_messages_are_refused_without_a_panic() {
 
 #[test]
 fn appends_with_a_gap_or_wrong_sender_are_refused() {
-    let encode = |request: &AppendEntriesRequest<TypeConfig>| {
-        let mut burst = Burst::default();
-        burst
-            .frame(16, 0, 0, 1, 1 << 20, |out| {
-                message::put_append(out, request)
-            })
-            .unwrap();
-        Bytes::from(burst.to_vec()).slice(HEAD_BYTES..)
+    let encode = |request: &Append| {
+        Bytes::from(framed(16, |out| message::put_append(out, request))).slice(HEAD_BYTES..)
     };
     let request = append(4, 3, 5000);
     let read = message::read_append(encode(&request), CLIENT).unwrap();
@@ -1122,20 +1057,7 @@ async fn large_snapshot_arrives_intact_with_its_file_metadata() {
         let mut random = StdRng::seed_from_u64(5);
         let mut bytes = vec![0; 5 * 1024 * 1024 + 17];
         random.fill_bytes(&mut bytes);
-        let out = world.dir.path().join("out");
-        let source = SnapshotData::Live(Arc::new(Live(out.clone(), bytes.clone())));
-        let snapshot = SnapshotOf::<TypeConfig, _> {
-            meta: meta(4),
-            snapshot: source,
-        };
-        let vote = Vote::new_committed(2, CLIENT);
-        let mut peer = Peers::new(world.client(), Arc::default())
-            .new_snapshot_client(SERVER, &world.member())
-            .await;
-        let sent = peer
-            .full_snapshot(vote, snapshot, std::future::pending(), option())
-            .await;
-        assert_eq!(sent.unwrap().vote, vote);
+        let out = world.send_snapshot(4, bytes.clone()).await;
         assert!(*world.fake.installed.lock().unwrap() == [(meta(9), bytes)]);
         assert!(!out.exists());
         world.stop().await;
@@ -1145,22 +1067,8 @@ async fn large_snapshot_arrives_intact_with_its_file_metadata() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn snapshot_that_takes_long_to_verify_arrives() {
     for net in nets() {
-        let slow = 3 * limits().silence;
-        let world = World::slow(net, slow).await;
-        let out = world.dir.path().join("out");
-        let source = SnapshotData::Live(Arc::new(Live(out, vec![7; 1000])));
-        let snapshot = SnapshotOf::<TypeConfig, _> {
-            meta: meta(9),
-            snapshot: source,
-        };
-        let vote = Vote::new_committed(2, CLIENT);
-        let mut peer = Peers::new(world.client(), Arc::default())
-            .new_snapshot_client(SERVER, &world.member())
-            .await;
-        let sent = peer
-            .full_snapshot(vote, snapshot, std::future::pending(), option())
-            .await;
-        assert_eq!(sent.unwrap().vote, vote);
+        let world = World::slow(net, 3 * limits().silence).await;
+        world.send_snapshot(9, vec![7; 1000]).await;
         world.stop().await;
     }
 }
@@ -1169,131 +1077,32 @@ async fn snapshot_that_takes_long_to_verify_arrives() {
 async fn corrupt_snapshot_chunk_is_refused_and_nothing_is_installed() {
     let world = World::new(Arc::new(Tcp)).await;
     let ctx = world.client();
-    let conn = link::connect(&ctx, ConnKind::Snapshot, SERVER, &world.addr)
-        .await
-        .unwrap();
-    let handshake::Conn {
-        mut reader,
-        mut writer,
-        ..
-    } = conn;
-    let mut burst = Burst::default();
+    let is_closed_after = async |bytes: &[u8]| {
+        let conn = link::connect(&ctx, ConnKind::Snapshot, SERVER, &world.addr);
+        let mut conn = conn.await.unwrap();
+        conn.writer.write_all(bytes).await.unwrap();
+        let closed = async { while conn.reader.next().await.is_ok_and(|frame| frame.kind == 8) {} };
+        timeout(PATIENCE, closed).await.is_ok()
+    };
     let vote = Vote::new_committed(2, CLIENT);
-    burst
-        .frame(message::SNAPSHOT_BEGIN, 0, 0, 0, 1 << 20, |out| {
-            message::put_snapshot_begin(out.own(), &vote, &meta(4), 100);
-        })
-        .unwrap();
-    let chunk = Bytes::from(vec![3; 100]);
-    burst
-        .frame(message::SNAPSHOT_CHUNK, 0, 0, 0, 1 << 20, |out| {
-            out.put(&chunk)
-        })
-        .unwrap();
-    // A digest that does not match the received bytes.
-    burst
-        .frame(message::SNAPSHOT_END, 0, 0, 0, 1 << 20, |out| {
-            out.own().extend_from_slice(&[0; 32])
-        })
-        .unwrap();
-    let mut bytes = burst.to_vec();
-    writer.write_all(&bytes).await.unwrap();
-    let closed = async { while reader.next().await.is_ok_and(|frame| frame.kind == 8) {} };
-    timeout(PATIENCE, closed).await.unwrap();
-
-    let conn = link::connect(&ctx, ConnKind::Snapshot, SERVER, &world.addr)
-        .await
-        .unwrap();
-    let handshake::Conn {
-        mut reader,
-        mut writer,
-        ..
-    } = conn;
+    let begin = |out: &mut Burst| message::put_snapshot_begin(out.own(), &vote, &meta(4), 100);
+    let mut bytes = [
+        framed(message::SNAPSHOT_BEGIN, begin),
+        framed(message::SNAPSHOT_CHUNK, |out| out.own().extend([3; 100])),
+        // A digest that does not match the received bytes.
+        framed(message::SNAPSHOT_END, |out| out.own().extend([0; 32])),
+    ]
+    .concat();
+    assert!(is_closed_after(&bytes).await);
     let last = bytes.len() - 60;
     bytes[last] ^= 1;
-    writer.write_all(&bytes).await.unwrap();
-    let closed = async { while reader.next().await.is_ok_and(|frame| frame.kind == 8) {} };
-    timeout(PATIENCE, closed).await.unwrap();
+    assert!(is_closed_after(&bytes).await);
     assert!(world.fake.installed.lock().unwrap().is_empty());
     world.stop().await;
 }
 
-/// A state machine that counts what was applied.
-#[derive(Clone, Default)]
-struct Counter(
-    Arc<
-        Mutex<(
-            Option<crate::raft::LogId>,
-            crate::raft::StoredMembership,
-            u64,
-        )>,
-    >,
-);
-
-impl openraft::RaftSnapshotBuilder<TypeConfig> for Counter {
-    type SnapshotData = SnapshotData;
-
-    async fn build_snapshot(&mut self) -> io::Result<SnapshotOf<TypeConfig, SnapshotData>> {
-        Err(io::Error::other("nothing is purged here"))
-    }
-}
-
-impl openraft::storage::RaftStateMachine<TypeConfig> for Counter {
-    type SnapshotData = SnapshotData;
-    type SnapshotBuilder = Self;
-
-    async fn applied_state(
-        &mut self,
-    ) -> io::Result<(Option<crate::raft::LogId>, crate::raft::StoredMembership)> {
-        let state = self.0.lock().unwrap();
-        Ok((state.0, state.1.clone()))
-    }
-
-    async fn apply<S>(&mut self, mut entries: S) -> io::Result<()>
-    where
-        S: futures_util::Stream<Item = io::Result<openraft::storage::EntryResponder<TypeConfig>>>
-            + Unpin
-            + Send,
-    {
-        while let Some(item) = entries.next().await {
-            let (entry, responder) = item?;
-            {
-                let mut state = self.0.lock().unwrap();
-                state.0 = Some(entry.log_id);
-                match entry.payload {
-                    EntryPayload::Membership(membership) => {
-                        state.1 =
-                            crate::raft::StoredMembership::new(Some(entry.log_id), membership);
-                    }
-                    EntryPayload::Normal(_) => state.2 += 1,
-                    EntryPayload::Blank => {}
-                }
-            }
-            if let Some(responder) = responder {
-                responder.send(crate::raft::Applied::default());
-            }
-        }
-        Ok(())
-    }
-
-    async fn get_snapshot_builder(&mut self) -> Self {
-        self.clone()
-    }
-
-    async fn install_snapshot(&mut self, _: &SnapshotMeta, _: SnapshotData) -> io::Result<()> {
-        Err(io::Error::other("nothing is purged here"))
-    }
-
-    async fn get_current_snapshot(
-        &mut self,
-    ) -> io::Result<Option<SnapshotOf<TypeConfig, SnapshotData>>> {
-        Ok(None)
-    }
-}
-
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn three_real_members_elect_a_leader_and_agree_over_tcp() {
-    use crate::raft::log::{LogStore, MemoryDisk, MemoryJournal};
     let net: Arc<dyn Net> = Arc::new(Tcp);
     let config = openraft::Config {
         heartbeat_interval: 75,
@@ -1303,16 +1112,16 @@ async fn three_real_members_elect_a_leader_and_agree_over_tcp() {
         ..openraft::Config::default()
     };
     let config = Arc::new(config.validate().unwrap());
-    let (mut nodes, mut stops, mut members) = (Vec::new(), Vec::new(), BTreeMap::new());
+    let (mut nodes, mut kept, mut members) = (Vec::new(), Vec::new(), BTreeMap::new());
     for id in 1..=3 {
         let ctx = Arc::new(context(&net, identity(id, 1)));
-        let counter = Counter::default();
-        let log = LogStore::over(
-            Box::new(MemoryJournal::open(MemoryDisk::default())),
-            Arc::new(|_: &str| {}),
+        let (temp, log) = (
+            tempfile::tempdir().unwrap(),
+            log_over(MemoryJournal::default()),
         );
+        let machine = machine(log.clone(), temp.path());
         let peers = Peers::new(ctx.clone(), Arc::default());
-        let raft = openraft::Raft::new(id, config.clone(), peers, log, counter.clone())
+        let raft = openraft::Raft::new(id, config.clone(), peers, log, machine.clone())
             .await
             .unwrap();
         let slot = RaftSlot::default();
@@ -1320,21 +1129,16 @@ async fn three_real_members_elect_a_leader_and_agree_over_tcp() {
         let (echo, sink) = (Arc::<Echo>::default(), Sink::new(PathBuf::new()));
         let service = Service::new(ctx, slot, Arc::new(EchoHandler(echo)), Arc::new(sink));
         let listener = net.bind("127.0.0.1:0").await.unwrap();
-        members.insert(
-            id,
-            Member {
-                raft_addr: listener.local_addr(),
-                ..Member::default()
-            },
-        );
+        members.insert(id, member(&listener.local_addr()));
         let (stop, stopped) = oneshot::channel::<()>();
         env::spawn(serve(service, listener, stopped.map(|_| ())));
-        stops.push(stop);
-        nodes.push((raft, counter));
+        kept.push((stop, temp));
+        nodes.push((raft, machine));
     }
     nodes[0].0.initialize(members).await.unwrap();
     // On a loaded machine a leader may lose its lease between two heartbeats: what it then
     // refuses is proposed again to the current leader.
+    let incr = entry::encode(stamp(1, 1000), &[group(&["INCR", "n"])]);
     let propose = async || {
         for (raft, _) in nodes.iter().cycle() {
             raft.wait(Some(PATIENCE))
@@ -1344,10 +1148,7 @@ async fn three_real_members_elect_a_leader_and_agree_over_tcp() {
                 )
                 .await
                 .unwrap();
-            match raft
-                .client_write(Proposal::new(Bytes::from_static(b"x")))
-                .await
-            {
+            match raft.client_write(Proposal::new(incr.clone())).await {
                 Ok(written) => return written.log_id.index,
                 Err(RaftError::APIError(ClientWriteError::ForwardToLeader(_))) => {}
                 Err(error) => panic!("a write failed: {error}"),
@@ -1358,12 +1159,19 @@ async fn three_real_members_elect_a_leader_and_agree_over_tcp() {
     futures_util::future::join_all((1..1000).map(|_| propose())).await;
     let last = propose().await;
     let mut counts = Vec::new();
-    for (raft, counter) in &nodes {
+    for (raft, machine) in &nodes {
         let wait = raft.wait(Some(PATIENCE));
         wait.applied_index_at_least(Some(last), "caught up")
             .await
             .unwrap();
-        counts.push(counter.0.lock().unwrap().2);
+        let read = machine.store().read().unwrap();
+        let count = View::new(&read, 0, 0).unwrap().get_string(b"n").unwrap();
+        counts.push(
+            str::from_utf8(&count.unwrap())
+                .unwrap()
+                .parse::<u64>()
+                .unwrap(),
+        );
     }
     assert!(counts[0] >= 1000 && counts.iter().all(|&count| count == counts[0]));
     for (raft, _) in &nodes {

@@ -35,7 +35,7 @@ use crate::raft::log::Hold;
 use crate::raft::snapshot::spool::{SnapshotData, SnapshotMeta, SnapshotSink, Spool};
 use crate::raft::{NodeId, TypeConfig, Vote};
 
-type Snapshot = SnapshotOf<TypeConfig, SnapshotData>;
+pub(super) type Snapshot = SnapshotOf<TypeConfig, SnapshotData>;
 
 /// Sends a snapshot and waits until it is installed. Returns the peer's vote.
 pub(super) async fn send(
