@@ -204,7 +204,9 @@ fn note_committed(standing: &Standing, request: &AppendEntriesRequest<TypeConfig
 }
 
 /// The log id before an append, and its last one.
-fn range_of(request: &AppendEntriesRequest<TypeConfig>) -> (Option<LogId>, Option<LogId>) {
+pub(super) fn range_of(
+    request: &AppendEntriesRequest<TypeConfig>,
+) -> (Option<LogId>, Option<LogId>) {
     let prev = request.prev_log_id;
     (
         prev,

@@ -450,7 +450,8 @@ async fn receive(reader: &mut FrameReader<ReadHalf<Stream>>, kind: u8) -> Result
     Ok(frame.body)
 }
 
-fn frame_limit(limits: &Limits, kind: ConnKind) -> usize {
+/// The longest frame on a connection of this kind, in either direction.
+pub(super) fn frame_limit(limits: &Limits, kind: ConnKind) -> usize {
     match kind {
         ConnKind::Append | ConnKind::Request => limits.frame_bytes_max,
         ConnKind::Control => super::CONTROL_FRAME_BYTES_MAX,

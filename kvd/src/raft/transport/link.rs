@@ -13,7 +13,7 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, timeout};
 
 use super::frame::{Burst, FLAG_FAILED, FLAG_RESPONSE, Frame, WireError};
-use super::handshake::{Conn, HandshakeError, Refusal, Welcome, dial};
+use super::handshake::{Conn, HandshakeError, Refusal, Welcome, dial, frame_limit};
 use super::message::{KEEPALIVE, Message};
 use super::{ConnKind, Context, Throttle};
 use crate::env;
@@ -402,10 +402,7 @@ async fn run_connection(
         hello,
     } = conn;
     let limits = &ctx.limits;
-    let frame_max = match hello.kind {
-        ConnKind::Control => super::CONTROL_FRAME_BYTES_MAX,
-        _ => limits.frame_bytes_max,
-    };
+    let frame_max = frame_limit(limits, hello.kind);
 
     let read = async {
         loop {

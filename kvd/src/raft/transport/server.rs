@@ -6,29 +6,26 @@ use std::sync::{Arc, Mutex, RwLock};
 
 use bytes::Bytes;
 use futures_util::stream::FuturesUnordered;
-use futures_util::{FutureExt as _, StreamExt as _, stream};
+use futures_util::{FutureExt as _, StreamExt as _, TryFutureExt as _, stream};
 use openraft::Raft;
 use openraft::base::BoxStream;
 use openraft::raft::{AppendEntriesResponse, VoteRequest, VoteResponse};
 use openraft::storage::RaftStateMachine;
-use tokio::io::WriteHalf;
 use tokio::runtime::Handle;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot, watch};
-use tokio::time::{Instant, MissedTickBehavior, interval, timeout};
+use tokio::time::{Instant, timeout};
 
-use super::client::AbortOnDrop;
-use super::frame::{Burst, FLAG_FAILED, FLAG_RESPONSE, Frame, WireError};
+use super::answers::Answers;
+use super::client::{AbortOnDrop, range_of};
+use super::frame::{Frame, WireError};
 use super::handshake::{Conn, HandshakeError, accept};
-use super::link::{BURST_BYTES, put_failure};
 use super::message::{
-    APPEND, Append, Appended, CALL, KEEPALIVE, PRE_VOTE, TRANSFER, Transfer, Transferred, VOTE,
-    put_appended, put_transferred, put_vote_response, read_append, read_transfer,
-    read_vote_request,
+    APPEND, Append, Appended, CALL, PRE_VOTE, TRANSFER, Transfer, Transferred, VOTE, put_appended,
+    put_transferred, put_vote_response, read_append, read_transfer, read_vote_request,
 };
 use super::transfer::Snapshot;
 use super::{ConnKind, Context, Throttle, transfer};
 use crate::env::{self, BoxFuture, Listener, Stream};
-use crate::raft::codec::Malformed;
 use crate::raft::snapshot::spool::{SnapshotData, SnapshotSink};
 use crate::raft::{NodeId, TypeConfig, Vote};
 
@@ -347,74 +344,15 @@ async fn on_raft(
         .unwrap_or(Err(WireError::Ended("its task has ended")))
 }
 
-/// Frames going out on an accepted connection.
-struct Answers {
-    writer: WriteHalf<Stream>,
-    burst: Burst,
-    group: u32,
-    frame_max: usize,
-}
-
-impl Answers {
-    fn put(
-        &mut self,
-        kind: u8,
-        flags: u8,
-        request: u32,
-        fill: impl FnOnce(&mut Burst),
-    ) -> Result<(), WireError> {
-        self.burst.frame(
-            kind,
-            FLAG_RESPONSE | flags,
-            self.group,
-            request,
-            self.frame_max,
-            fill,
-        )
-    }
-
-    fn fail(&mut self, kind: u8, request: u32, text: &str) -> Result<(), WireError> {
-        self.put(kind, FLAG_FAILED, request, |out| {
-            put_failure(out.own(), text)
-        })
-    }
-
-    fn keepalive(&mut self) -> Result<(), WireError> {
-        self.burst
-            .frame(KEEPALIVE, 0, self.group, 0, self.frame_max, |_| {})
-    }
-}
-
-/// Checks that a frame is for the Raft group named in the handshake.
-fn of_group(frame: Frame, group: u32) -> Result<Frame, WireError> {
-    if frame.group != group {
-        return Err(Malformed("frame: wrong Raft group").into());
-    }
-    Ok(frame)
-}
-
 async fn serve_appends(service: &Service, conn: Conn) -> Result<(), WireError> {
     let limits = &service.ctx.limits;
-    let Conn {
-        hello,
-        mut reader,
-        writer,
-    } = conn;
-    let group = hello.group;
-    let mut out = Answers {
-        writer,
-        burst: Burst::default(),
-        group: hello.group,
-        frame_max: limits.frame_bytes_max,
-    };
+    let (hello, mut reader) = (conn.hello, conn.reader);
+    let mut out = Answers::new(conn.writer, &hello, limits);
     // One append stream at a time. It ends at the first failure, and the peer then starts another.
     let mut stream: Option<AppendStream> = None;
     // The id and size of each request that awaits a response.
     let mut owed: VecDeque<(u32, usize)> = VecDeque::new();
     let mut owed_bytes = 0;
-    let mut keepalive = interval(limits.keepalive);
-    keepalive.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    let mut used = Instant::now();
     loop {
         let room = owed.len() < limits.appends_in_flight_max
             && (owed.is_empty() || owed_bytes < limits.append_bytes_in_flight_max);
@@ -429,7 +367,7 @@ async fn serve_appends(service: &Service, conn: Conn) -> Result<(), WireError> {
                     owed_bytes -= bytes;
                     let goes_on = match &answer {
                         Some(Ok(appended)) => {
-                            out.put(APPEND, 0, id, |out| put_appended(out.own(), appended))?;
+                            out.put(APPEND, id, |out| put_appended(out.own(), appended))?;
                             appended.is_ok()
                         }
                         Some(Err(error)) => {
@@ -452,18 +390,16 @@ async fn serve_appends(service: &Service, conn: Conn) -> Result<(), WireError> {
                         break;
                     }
                     let next = stream.as_mut().expect("it goes on").answers.next();
-                    match (owed.is_empty() || out.burst.bytes() >= BURST_BYTES, next.now_or_never())
-                    {
+                    match (owed.is_empty() || out.is_full(), next.now_or_never()) {
                         (false, Some(ready)) => answer = ready,
                         _ => break,
                     }
                 }
-                out.burst.write(&mut out.writer, limits.silence).await?;
+                out.flush().await?;
             }
             frame = reader.next(), if room => {
-                let frame = of_group(frame?, group)?;
-                used = Instant::now();
-                if frame.kind == KEEPALIVE {
+                let frame = frame?;
+                if !out.is_request(&frame)? {
                     continue;
                 }
                 if frame.kind != APPEND || frame.flags != 0 {
@@ -488,22 +424,11 @@ async fn serve_appends(service: &Service, conn: Conn) -> Result<(), WireError> {
                     }
                     None => {
                         out.fail(APPEND, frame.request, "not ready")?;
-                        out.burst.write(&mut out.writer, limits.silence).await?;
+                        out.flush().await?;
                     }
                 }
             }
-            _ = keepalive.tick() => {
-                let advances = reader.advances();
-                if advances {
-                    used = Instant::now();
-                }
-                if advances || !owed.is_empty() {
-                    out.keepalive()?;
-                    out.burst.write(&mut out.writer, limits.silence).await?;
-                } else if used.elapsed() >= limits.idle_accepted {
-                    return Err(WireError::Ended("idle"));
-                }
-            }
+            _ = out.ticks.tick() => out.keep_alive(reader.advances(), !owed.is_empty()).await?,
         }
     }
 }
@@ -527,31 +452,14 @@ impl AppendStream {
     }
 }
 
-/// The result of a request on a control or request connection.
-enum Answer {
-    Body(Vec<u8>),
-    Bytes(Bytes),
-    Failed(String),
-}
+/// The body of the response on a control or request connection, or the text of its failure.
+type Answer = Result<Bytes, String>;
 
 async fn serve_requests(service: &Service, conn: Conn) -> Result<(), WireError> {
     let limits = &service.ctx.limits;
-    let Conn {
-        hello,
-        mut reader,
-        writer,
-    } = conn;
-    let group = hello.group;
+    let (hello, mut reader) = (conn.hello, conn.reader);
     let control = hello.kind == ConnKind::Control;
-    let mut out = Answers {
-        writer,
-        burst: Burst::default(),
-        group: hello.group,
-        frame_max: match control {
-            true => super::CONTROL_FRAME_BYTES_MAX,
-            false => limits.frame_bytes_max,
-        },
-    };
+    let mut out = Answers::new(conn.writer, &hello, limits);
     let sender = hello.sender;
     let from = PeerIdentity {
         node: sender.node,
@@ -562,9 +470,6 @@ async fn serve_requests(service: &Service, conn: Conn) -> Result<(), WireError> 
     };
     let mut working = FuturesUnordered::new();
     let mut working_bytes = 0;
-    let mut keepalive = interval(limits.keepalive);
-    keepalive.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    let mut used = Instant::now();
     loop {
         let room = working.len() < limits.requests_in_flight_max
             && (working.is_empty() || working_bytes < limits.request_bytes_in_flight_max);
@@ -575,17 +480,16 @@ async fn serve_requests(service: &Service, conn: Conn) -> Result<(), WireError> 
                 while let Some((kind, id, bytes, answer)) = next {
                     working_bytes -= bytes;
                     put_answer(&mut out, kind, id, answer)?;
-                    next = match out.burst.bytes() < BURST_BYTES {
-                        true => working.next().now_or_never().flatten(),
-                        false => None,
+                    next = match out.is_full() {
+                        true => None,
+                        false => working.next().now_or_never().flatten(),
                     };
                 }
-                out.burst.write(&mut out.writer, limits.silence).await?;
+                out.flush().await?;
             }
             frame = reader.next(), if room => {
-                let frame = of_group(frame?, group)?;
-                used = Instant::now();
-                if frame.kind == KEEPALIVE {
+                let frame = frame?;
+                if !out.is_request(&frame)? {
                     continue;
                 }
                 let (kind, id, bytes) = (frame.kind, frame.request, frame.body.len());
@@ -593,34 +497,22 @@ async fn serve_requests(service: &Service, conn: Conn) -> Result<(), WireError> 
                     true => control_answer(service, frame, from.node)?,
                     false if kind == CALL && frame.flags == 0 => {
                         let answer = service.requests.handle(from.clone(), frame.body);
-                        answer.map(Answer::Bytes).boxed()
+                        answer.map(Ok).boxed()
                     }
                     false => return Err(WireError::Unexpected(kind)),
                 };
                 working_bytes += bytes;
                 working.push(answer.map(move |answer| (kind, id, bytes, answer)));
             }
-            _ = keepalive.tick() => {
-                let advances = reader.advances();
-                if advances {
-                    used = Instant::now();
-                }
-                if advances || !working.is_empty() {
-                    out.keepalive()?;
-                    out.burst.write(&mut out.writer, limits.silence).await?;
-                } else if used.elapsed() >= limits.idle_accepted {
-                    return Err(WireError::Ended("idle"));
-                }
-            }
+            _ = out.ticks.tick() => out.keep_alive(reader.advances(), !working.is_empty()).await?,
         }
     }
 }
 
-fn put_answer(out: &mut Answers, kind: u8, id: u32, answer: Answer) -> Result<(), WireError> {
+fn put_answer(out: &mut Answers<'_>, kind: u8, id: u32, answer: Answer) -> Result<(), WireError> {
     let put = match &answer {
-        Answer::Body(body) => out.put(kind, 0, id, |out| out.own().extend_from_slice(body)),
-        Answer::Bytes(body) => out.put(kind, 0, id, |out| out.put(body)),
-        Answer::Failed(text) => return out.fail(kind, id, text),
+        Ok(body) => out.put(kind, id, |out| out.put(body)),
+        Err(text) => return out.fail(kind, id, text),
     };
     match put {
         // Fail the request if its response is too large, so that the caller does not wait forever.
@@ -642,67 +534,40 @@ fn control_answer(
     fn answer<T: Send + 'static>(
         port: Result<Arc<dyn RaftPort>, &'static str>,
         ask: impl FnOnce(&dyn RaftPort) -> Handled<T>,
-        encode: impl FnOnce(&mut Vec<u8>, T) + Send + 'static,
+        encode: impl FnOnce(&mut Vec<u8>, &T) + Send + 'static,
     ) -> BoxFuture<'static, Answer> {
         let asked = port.map(|port| ask(&*port));
         Box::pin(async move {
-            let asked = match asked {
-                Ok(asked) => asked.await,
-                Err(text) => return Answer::Failed(text.to_owned()),
-            };
-            match asked {
-                Ok(answer) => {
-                    let mut body = Vec::new();
-                    encode(&mut body, answer);
-                    Answer::Body(body)
-                }
-                Err(error) => Answer::Failed(error.0),
-            }
+            let response = asked?.await.map_err(|error| error.0)?;
+            let mut body = Vec::new();
+            encode(&mut body, &response);
+            Ok(body.into())
         })
     }
     Ok(match frame.kind {
         APPEND => {
             let request = read_append(frame.body, sender)?;
             service.raft.hear(&request);
-            let prev = request.prev_log_id;
-            let last = request.entries.last().map(|entry| entry.log_id).or(prev);
-            answer(
-                port,
-                |port| port.append(request),
-                move |out, response| {
-                    put_appended(out, &response.into_stream_result(prev, last));
-                },
-            )
+            let (prev, last) = range_of(&request);
+            let appended = move |port: &dyn RaftPort| {
+                let response = port.append(request);
+                response
+                    .map_ok(move |it| it.into_stream_result(prev, last))
+                    .boxed()
+            };
+            answer(port, appended, put_appended)
         }
         VOTE => {
             let request = read_vote_request(frame.body, sender)?;
-            answer(
-                port,
-                |port| port.vote(request),
-                |out, response| {
-                    put_vote_response(out, &response);
-                },
-            )
+            answer(port, |port| port.vote(request), put_vote_response)
         }
         PRE_VOTE => {
             let request = read_vote_request(frame.body, sender)?;
-            answer(
-                port,
-                |port| port.pre_vote(request),
-                |out, response| {
-                    put_vote_response(out, &response);
-                },
-            )
+            answer(port, |port| port.pre_vote(request), put_vote_response)
         }
         TRANSFER => {
             let request = read_transfer(frame.body, sender)?;
-            answer(
-                port,
-                |port| port.transfer_leader(request),
-                |out, response| {
-                    put_transferred(out, &response);
-                },
-            )
+            answer(port, |port| port.transfer_leader(request), put_transferred)
         }
         kind => return Err(WireError::Unexpected(kind)),
     })

@@ -18,11 +18,12 @@ use kvd_core::crash_point;
 use openraft::type_config::alias::SnapshotOf;
 use sha2::{Digest as _, Sha256};
 use tokio::sync::{Semaphore, TryAcquireError};
-use tokio::time::{Instant, MissedTickBehavior, interval, sleep_until, timeout};
+use tokio::time::{Instant, sleep_until, timeout};
 
-use super::frame::{Burst, FLAG_FAILED, FLAG_RESPONSE, FrameReader, WireError};
+use super::answers::Answers;
+use super::frame::{Burst, FrameReader, WireError};
 use super::handshake::Conn;
-use super::link::{CallError, body_of, connect, put_failure};
+use super::link::{CallError, body_of, connect};
 use super::message::{
     KEEPALIVE, SNAPSHOT_BEGIN, SNAPSHOT_CHUNK, SNAPSHOT_END, put_snapshot_begin,
     read_snapshot_begin,
@@ -182,61 +183,33 @@ pub(super) async fn receive(
     sink: &dyn SnapshotSink,
     room: &Semaphore,
 ) -> Result<(), WireError> {
-    let Conn {
-        mut reader,
-        mut writer,
-        hello,
-    } = conn;
-    let limits = &ctx.limits;
+    let (hello, mut reader, limits) = (conn.hello, conn.reader, &ctx.limits);
+    let mut out = Answers::new(conn.writer, &hello, limits);
     let outcome = {
         let mut work = pin!(take(ctx, &mut reader, hello.sender.node, port, sink, room));
-        let mut keepalive = interval(limits.keepalive);
-        keepalive.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        let mut burst = Burst::default();
         loop {
             tokio::select! {
                 biased;
                 outcome = &mut work => break outcome,
-                _ = keepalive.tick() => {
-                    burst.frame(KEEPALIVE, 0, hello.group, 0, SNAPSHOT_FRAME_BYTES_MAX, |_| {})?;
-                    burst.write(&mut writer, limits.silence).await?;
-                }
+                _ = out.ticks.tick() => out.keep_alive(false, true).await?,
             }
         }
     };
-    let (failed, body) = match outcome {
+    let text = match outcome {
         Ok(vote) => {
-            let mut body = Vec::new();
-            put_vote(&mut body, &vote);
-            (0, body)
+            out.put(SNAPSHOT_END, 0, |out| put_vote(out.own(), &vote))?;
+            return out.flush().await;
         }
-        Err(Failure::Own(text)) => {
-            tracing::warn!(
-                peer = hello.sender.name,
-                error = text,
-                "snapshot not received"
-            );
-            let mut body = Vec::new();
-            put_failure(&mut body, &text);
-            (FLAG_FAILED, body)
-        }
+        Err(Failure::Own(text)) => text,
         Err(Failure::Wire(error)) => return Err(error),
     };
-    let (mut burst, flags) = (Burst::default(), FLAG_RESPONSE | failed);
-    burst.frame(
-        SNAPSHOT_END,
-        flags,
-        hello.group,
-        0,
-        SNAPSHOT_FRAME_BYTES_MAX,
-        |out| {
-            out.own().extend_from_slice(&body);
-        },
-    )?;
-    burst.write(&mut writer, limits.silence).await?;
-    if failed == 0 {
-        return Ok(());
-    }
+    tracing::warn!(
+        peer = hello.sender.name,
+        error = text,
+        "snapshot not received"
+    );
+    out.fail(SNAPSHOT_END, 0, &text)?;
+    out.flush().await?;
     // Drain the socket: closing it with unread data would reset the connection and lose the
     // response.
     let drain = async { while reader.next().await.is_ok() {} };
