@@ -89,6 +89,19 @@ impl Reader {
         String::from_utf8(bytes.to_vec()).map_err(|_| Malformed(what))
     }
 
+    /// Items with a 32-bit count. Memory grows with the items that are present, not with the count.
+    pub(crate) fn list<T>(
+        &mut self,
+        what: &'static str,
+        mut item: impl FnMut(&mut Self) -> Result<T>,
+    ) -> Result<Vec<T>> {
+        let mut items = Vec::new();
+        for _ in 0..self.u32(what)? {
+            items.push(item(self)?);
+        }
+        Ok(items)
+    }
+
     /// The remaining bytes.
     pub fn rest(self) -> Bytes {
         self.bytes

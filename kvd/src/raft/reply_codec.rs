@@ -8,7 +8,7 @@ use std::borrow::Cow;
 
 use kvd_core::resp::Reply;
 
-use super::codec::{Malformed, Reader, put_blob};
+use super::codec::{Malformed, Reader, put_blob, put_list};
 
 const OK: u8 = 0;
 const SIMPLE: u8 = 1;
@@ -42,16 +42,15 @@ pub fn put_reply(out: &mut Vec<u8>, reply: &Reply) {
         Reply::Bulk(bytes) => put(out, BULK, bytes),
         Reply::Null => out.push(NULL),
         Reply::NullArray => out.push(NULL_ARRAY),
-        Reply::Array(items) => put_list(out, ARRAY, items),
-        Reply::Set(items) => put_list(out, SET, items),
-        Reply::Push(items) => put_list(out, PUSH, items),
+        Reply::Array(items) => put_items(out, ARRAY, items),
+        Reply::Set(items) => put_items(out, SET, items),
+        Reply::Push(items) => put_items(out, PUSH, items),
         Reply::Map(pairs) => {
             out.push(MAP);
-            out.extend_from_slice(&(pairs.len() as u32).to_le_bytes());
-            for (key, value) in pairs {
+            put_list(out, pairs, |out, (key, value)| {
                 put_reply(out, key);
                 put_reply(out, value);
-            }
+            });
         }
         Reply::Double(number) => {
             out.push(DOUBLE);
@@ -72,12 +71,9 @@ fn put(out: &mut Vec<u8>, kind: u8, bytes: &[u8]) {
     put_blob(out, bytes);
 }
 
-fn put_list(out: &mut Vec<u8>, kind: u8, items: &[Reply]) {
+fn put_items(out: &mut Vec<u8>, kind: u8, items: &[Reply]) {
     out.push(kind);
-    out.extend_from_slice(&(items.len() as u32).to_le_bytes());
-    for item in items {
-        put_reply(out, item);
-    }
+    put_list(out, items, put_reply);
 }
 
 /// Reads a reply; its strings stay slices of the buffer.
@@ -104,13 +100,7 @@ fn read(r: &mut Reader, depth: usize) -> Result<Reply, Malformed> {
         ARRAY => Reply::Array(list(r, depth)?),
         SET => Reply::Set(list(r, depth)?),
         PUSH => Reply::Push(list(r, depth)?),
-        MAP => {
-            let mut pairs = Vec::new();
-            for _ in 0..r.u32("reply")? {
-                pairs.push((read(r, depth)?, read(r, depth)?));
-            }
-            Reply::Map(pairs)
-        }
+        MAP => Reply::Map(r.list("reply", |r| Ok((read(r, depth)?, read(r, depth)?)))?),
         DOUBLE => Reply::Double(f64::from_bits(r.u64("reply")?)),
         BOOL => Reply::Bool(r.u8("reply")? != 0),
         BIG_NUMBER => Reply::BigNumber(text(r)?.into_owned()),
@@ -135,11 +125,7 @@ fn text(r: &mut Reader) -> Result<Cow<'static, str>, Malformed> {
 }
 
 fn list(r: &mut Reader, depth: usize) -> Result<Vec<Reply>, Malformed> {
-    let mut items = Vec::new();
-    for _ in 0..r.u32("reply")? {
-        items.push(read(r, depth)?);
-    }
-    Ok(items)
+    r.list("reply", |r| read(r, depth))
 }
 
 #[cfg(test)]

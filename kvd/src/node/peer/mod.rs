@@ -17,7 +17,7 @@ use kvd_core::resp::Reply;
 use kvd_core::storage::Limits;
 
 use super::types::JoinRequest;
-use crate::raft::codec::{Malformed, Reader};
+use crate::raft::codec::{Malformed, Reader, put_list};
 use crate::raft::entry::Group;
 use crate::raft::reply_codec::{put_reply, read_reply};
 use crate::raft::{Member, NodeId, codec};
@@ -165,27 +165,25 @@ const ABSENT_ARE: u8 = 11;
 const LIMITS_ARE: u8 = 12;
 const PUBLISHED: u8 = 13;
 
+/// Writes a message's kind and the numbers that follow it.
+fn put(out: &mut Vec<u8>, kind: u8, numbers: &[u64]) {
+    out.push(kind);
+    for number in numbers {
+        out.extend_from_slice(&number.to_le_bytes());
+    }
+}
+
 impl Request {
     pub(super) fn encode(&self) -> Bytes {
         let mut out = Vec::new();
         match self {
             Request::Forward { term, groups } => {
-                out.push(FORWARD);
-                out.extend_from_slice(&term.to_le_bytes());
-                out.extend_from_slice(&(groups.len() as u32).to_le_bytes());
-                for group in groups {
-                    group.encode(&mut out);
-                }
+                put(&mut out, FORWARD, &[*term]);
+                put_list(&mut out, groups, |out, group| group.encode(out));
             }
-            Request::Barrier { term } => {
-                out.push(BARRIER);
-                out.extend_from_slice(&term.to_le_bytes());
-            }
-            Request::Stand { term } => {
-                out.push(STAND);
-                out.extend_from_slice(&term.to_le_bytes());
-            }
-            Request::Status => return Request::Stand { term: STATUS_TERM }.encode(),
+            Request::Barrier { term } => put(&mut out, BARRIER, &[*term]),
+            Request::Stand { term } => put(&mut out, STAND, &[*term]),
+            Request::Status => put(&mut out, STAND, &[STATUS_TERM]),
             Request::Join(JoinRequest {
                 name,
                 raft_addr,
@@ -197,8 +195,7 @@ impl Request {
                 out.push(u8::from(*voter));
             }
             Request::Leave { id, name } => {
-                out.push(LEAVE);
-                out.extend_from_slice(&id.to_le_bytes());
+                put(&mut out, LEAVE, &[*id]);
                 codec::put_text(&mut out, name);
             }
             Request::Adopt { cluster, name } => {
@@ -209,31 +206,23 @@ impl Request {
             Request::Limits => out.push(LIMITS),
             Request::Publish { messages } => {
                 out.push(PUBLISH);
-                out.extend_from_slice(&(messages.len() as u32).to_le_bytes());
-                for message in messages {
+                put_list(&mut out, messages, |out, message| {
                     out.push(u8::from(message.shard));
-                    codec::put_blob(&mut out, &message.channel);
-                    codec::put_blob(&mut out, &message.payload);
-                }
+                    codec::put_blob(out, &message.channel);
+                    codec::put_blob(out, &message.payload);
+                });
             }
             Request::Shard(call) => {
                 out.push(SHARD);
                 codec::put_blob(&mut out, call);
             }
             Request::Ticket(Chore::Compaction) => out.push(COMPACTING),
-            Request::Ticket(Chore::Checkpoint) => {
-                let term = CHECKPOINT_TERM;
-                return Request::Stand { term }.encode();
-            }
+            Request::Ticket(Chore::Checkpoint) => put(&mut out, STAND, &[CHECKPOINT_TERM]),
             Request::KillScript { function } => out.extend([KILL_SCRIPT, u8::from(*function)]),
             Request::Removed => out.push(REMOVED),
-            Request::FetchUsers { known } => {
-                out.push(FETCH_USERS);
-                out.extend_from_slice(&known.to_le_bytes());
-            }
+            Request::FetchUsers { known } => put(&mut out, FETCH_USERS, &[*known]),
             Request::PushUsers { index, stored } => {
-                out.push(PUSH_USERS);
-                out.extend_from_slice(&index.to_le_bytes());
+                put(&mut out, PUSH_USERS, &[*index]);
                 codec::put_blob(&mut out, stored);
             }
             Request::Absent => out.push(ABSENT),
@@ -246,24 +235,13 @@ impl Request {
                 codec::put_text(&mut out, raft_addr);
                 codec::put_text(&mut out, client_addr);
             }
-            Request::Transfer { to } => {
-                out.push(TRANSFER);
-                out.extend_from_slice(&to.to_le_bytes());
-            }
-            Request::Digest { index } => {
-                out.push(DIGEST);
-                out.extend_from_slice(&index.to_le_bytes());
-            }
+            Request::Transfer { to } => put(&mut out, TRANSFER, &[*to]),
+            Request::Digest { index } => put(&mut out, DIGEST, &[*index]),
             Request::Replicas {
                 index,
                 wanted,
                 patience_ms,
-            } => {
-                out.push(REPLICAS);
-                for field in [index, wanted, patience_ms] {
-                    out.extend_from_slice(&field.to_le_bytes());
-                }
-            }
+            } => put(&mut out, REPLICAS, &[*index, *wanted, *patience_ms]),
         }
         out.into()
     }
@@ -271,14 +249,10 @@ impl Request {
     pub(super) fn decode(bytes: Bytes) -> Result<Self, Malformed> {
         let mut r = Reader::new(bytes);
         let request = match r.u8("request")? {
-            FORWARD => {
-                let (term, count) = (r.u64("request")?, r.u32("request")?);
-                let mut groups = Vec::new();
-                for _ in 0..count {
-                    groups.push(Group::decode(&mut r)?);
-                }
-                Request::Forward { term, groups }
-            }
+            FORWARD => Request::Forward {
+                term: r.u64("request")?,
+                groups: r.list("request", Group::decode)?,
+            },
             BARRIER => Request::Barrier {
                 term: r.u64("request")?,
             },
@@ -306,16 +280,15 @@ impl Request {
             }
             LIMITS => Request::Limits,
             PUBLISH => {
-                let mut messages = Vec::new();
-                for _ in 0..r.u32("request")? {
-                    messages.push(Message {
+                let messages = r.list("request", |r| {
+                    Ok(Message {
                         shard: r.u8("request")? != 0,
                         // Copied, or a message queued for a slow client would pin the whole
                         // request.
                         channel: Bytes::copy_from_slice(&r.blob("request")?),
                         payload: Bytes::copy_from_slice(&r.blob("request")?),
-                    });
-                }
+                    })
+                })?;
                 Request::Publish { messages }
             }
             SHARD => Request::Shard(r.blob("request")?),
@@ -363,30 +336,19 @@ impl Response {
         match self {
             Response::Done(groups) => {
                 out.push(DONE);
-                out.extend_from_slice(&(groups.len() as u32).to_le_bytes());
-                for (index, replies) in groups {
+                put_list(&mut out, groups, |out, (index, replies)| {
                     out.extend_from_slice(&index.to_le_bytes());
-                    out.extend_from_slice(&(replies.len() as u32).to_le_bytes());
-                    for reply in replies {
-                        put_reply(&mut out, reply);
-                    }
-                }
+                    put_list(out, replies, put_reply);
+                });
             }
             Response::Refused => out.push(REFUSED),
             Response::Unknown => out.push(UNKNOWN),
             Response::Stands => out.push(STANDS),
             Response::Absent(members) => {
                 out.push(ABSENT_ARE);
-                out.extend_from_slice(&(members.len() as u32).to_le_bytes());
-                for id in members {
-                    out.extend_from_slice(&id.to_le_bytes());
-                }
+                put_list(&mut out, members, |out, id| out.extend(id.to_le_bytes()));
             }
-            Response::Barrier { index, time_ms } => {
-                out.push(BARRIER_AT);
-                out.extend_from_slice(&index.to_le_bytes());
-                out.extend_from_slice(&time_ms.to_le_bytes());
-            }
+            Response::Barrier { index, time_ms } => put(&mut out, BARRIER_AT, &[*index, *time_ms]),
             Response::Reply(reply) => {
                 out.push(REPLY);
                 put_reply(&mut out, reply);
@@ -397,35 +359,24 @@ impl Response {
                 level,
                 was_member,
             } => {
-                out.push(ADOPTED);
-                out.extend_from_slice(&id.to_le_bytes());
+                put(&mut out, ADOPTED, &[*id]);
                 codec::put_member(&mut out, member);
                 out.extend_from_slice(&level.to_le_bytes());
                 out.push(u8::from(*was_member));
             }
-            Response::Limits(Limits {
-                key_bytes_max,
-                value_bytes_max,
-                batch_bytes_max,
-            }) => {
-                out.push(LIMITS_ARE);
-                for limit in [key_bytes_max, value_bytes_max, batch_bytes_max] {
-                    out.extend_from_slice(&limit.to_le_bytes());
-                }
+            Response::Limits(it) => {
+                let limits = [it.key_bytes_max, it.value_bytes_max, it.batch_bytes_max];
+                put(&mut out, LIMITS_ARE, &limits);
             }
             Response::Removed => out.push(WAS_REMOVED),
             Response::Published => out.push(PUBLISHED),
-            Response::Greeting { wall_ms } => {
-                out.push(GREETING);
-                out.extend_from_slice(&wall_ms.to_le_bytes());
-            }
+            Response::Greeting { wall_ms } => put(&mut out, GREETING, &[*wall_ms]),
             Response::MemberAddrs(members) => {
                 out.push(MEMBER_ADDRS);
-                out.extend_from_slice(&(members.len() as u32).to_le_bytes());
-                for (id, addr) in members {
+                put_list(&mut out, members, |out, (id, addr)| {
                     out.extend_from_slice(&id.to_le_bytes());
-                    codec::put_text(&mut out, addr);
-                }
+                    codec::put_text(out, addr);
+                });
             }
         }
         out.into()
@@ -433,76 +384,43 @@ impl Response {
 
     pub(super) fn decode(bytes: Bytes) -> Result<Self, Malformed> {
         let mut r = Reader::new(bytes);
-        match r.u8("response")? {
-            DONE => {
-                let mut groups = Vec::new();
-                for _ in 0..r.u32("response")? {
-                    let index = r.u64("response")?;
-                    let mut replies = Vec::new();
-                    for _ in 0..r.u32("response")? {
-                        replies.push(read_reply(&mut r)?);
-                    }
-                    groups.push((index, replies));
-                }
-                r.finish("response")?;
-                Ok(Response::Done(groups))
-            }
-            REFUSED => r.finish("response").map(|()| Response::Refused),
-            UNKNOWN => r.finish("response").map(|()| Response::Unknown),
-            STANDS => r.finish("response").map(|()| Response::Stands),
-            BARRIER_AT => {
-                let (index, time_ms) = (r.u64("response")?, r.u64("response")?);
-                r.finish("response")
-                    .map(|()| Response::Barrier { index, time_ms })
-            }
-            REPLY => {
-                let reply = read_reply(&mut r)?;
-                r.finish("response").map(|()| Response::Reply(reply))
-            }
-            ADOPTED => {
-                let id = r.u64("response")?;
-                let member = codec::read_member(&mut r)?;
-                let level = r.u16("response")?;
-                let was_member = r.u8("response")? != 0;
-                r.finish("response").map(|()| Response::Adopted {
-                    id,
-                    member,
-                    level,
-                    was_member,
-                })
-            }
-            LIMITS_ARE => {
-                let limits = Limits {
-                    key_bytes_max: r.u64("response")?,
-                    value_bytes_max: r.u64("response")?,
-                    batch_bytes_max: r.u64("response")?,
-                };
-                r.finish("response").map(|()| Response::Limits(limits))
-            }
-            WAS_REMOVED => r.finish("response").map(|()| Response::Removed),
-            PUBLISHED => r.finish("response").map(|()| Response::Published),
-            GREETING => {
-                let wall_ms = r.u64("response")?;
-                r.finish("response")
-                    .map(|()| Response::Greeting { wall_ms })
-            }
-            ABSENT_ARE => {
-                let mut members = Vec::new();
-                for _ in 0..r.u32("response")? {
-                    members.push(r.u64("response")?);
-                }
-                r.finish("response").map(|()| Response::Absent(members))
-            }
+        let response = match r.u8("response")? {
+            DONE => Response::Done(r.list("response", |r| {
+                Ok((r.u64("response")?, r.list("response", read_reply)?))
+            })?),
+            REFUSED => Response::Refused,
+            UNKNOWN => Response::Unknown,
+            STANDS => Response::Stands,
+            BARRIER_AT => Response::Barrier {
+                index: r.u64("response")?,
+                time_ms: r.u64("response")?,
+            },
+            REPLY => Response::Reply(read_reply(&mut r)?),
+            ADOPTED => Response::Adopted {
+                id: r.u64("response")?,
+                member: codec::read_member(&mut r)?,
+                level: r.u16("response")?,
+                was_member: r.u8("response")? != 0,
+            },
+            LIMITS_ARE => Response::Limits(Limits {
+                key_bytes_max: r.u64("response")?,
+                value_bytes_max: r.u64("response")?,
+                batch_bytes_max: r.u64("response")?,
+            }),
+            WAS_REMOVED => Response::Removed,
+            PUBLISHED => Response::Published,
+            GREETING => Response::Greeting {
+                wall_ms: r.u64("response")?,
+            },
+            ABSENT_ARE => Response::Absent(r.list("response", |r| r.u64("response"))?),
             MEMBER_ADDRS => {
-                let mut members = Vec::new();
-                for _ in 0..r.u32("response")? {
-                    members.push((r.u64("response")?, r.text("response")?));
-                }
-                r.finish("response")
-                    .map(|()| Response::MemberAddrs(members))
+                let member = |r: &mut Reader| Ok((r.u64("response")?, r.text("response")?));
+                Response::MemberAddrs(r.list("response", member)?)
             }
-            _ => Err(Malformed("response: unknown kind")),
-        }
+            _ => return Err(Malformed("response: unknown kind")),
+        };
+        r.finish("response")?;
+        Ok(response)
     }
 }
 
