@@ -133,9 +133,9 @@ impl DataDir {
         let lock = lock(path)?;
         crash_point!("dir_locked");
         let file = path.join("NODE");
-        let mut identity = match fs::read(&file) {
-            Ok(bytes) => read_identity(&file, &bytes)?,
-            Err(error) if error.kind() == io::ErrorKind::NotFound => {
+        let mut identity = match read_if_present(&file)? {
+            Some(bytes) => read_identity(&file, &bytes)?,
+            None => {
                 if is_half_restored(path) {
                     return Err(DataDirError::HalfRebuilt(path.to_owned()));
                 }
@@ -147,7 +147,6 @@ impl DataDir {
                 }
                 new_identity(birth, random)
             }
-            Err(source) => return Err(DataDirError::Io { path: file, source }),
         };
         if identity.migrating {
             return Err(DataDirError::HalfMigrated(path.to_owned()));
@@ -193,13 +192,7 @@ impl DataDir {
             return Err(DataDirError::HalfRebuilt(path.to_owned()));
         }
         let file = path.join("NODE");
-        let bytes = match fs::read(&file) {
-            Ok(bytes) => bytes,
-            Err(error) if error.kind() == io::ErrorKind::NotFound => {
-                return Err(DataDirError::Absent(path.to_owned()));
-            }
-            Err(source) => return Err(DataDirError::Io { path: file, source }),
-        };
+        let bytes = read_if_present(&file)?.ok_or_else(|| DataDirError::Absent(path.to_owned()))?;
         let lock = lock(path)?;
         let identity = read_identity(&file, &bytes)?;
         if identity.migrating {
@@ -444,20 +437,11 @@ impl DataDir {
     fn finish_wipe(&mut self) -> Result<(), DataDirError> {
         let groups = self.path.join("groups");
         match fs::remove_dir_all(&groups) {
-            Ok(()) => {}
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-            Err(source) => {
-                return Err(DataDirError::Io {
-                    path: groups,
-                    source,
-                });
-            }
+            removed => removed.map_err(at(&groups))?,
         }
         crash_point!("wipe_removed");
-        sync_dir(&self.path).map_err(|source| DataDirError::Io {
-            path: self.path.clone(),
-            source,
-        })?;
+        sync_dir(&self.path).map_err(at(&self.path))?;
         crash_point!("wipe_synced");
         self.identity.wiping = false;
         Ok(())
@@ -511,24 +495,24 @@ fn is_bare(path: &Path) -> bool {
 /// Refuses a directory that holds anything but an unfinished copy of `node`.
 fn takes_copy_of(path: &Path, node: &Identity) -> Result<(), DataDirError> {
     let file = path.join("NODE");
-    match fs::read(&file) {
-        Ok(bytes) => {
+    let takes_it = match read_if_present(&file)? {
+        Some(bytes) => {
             let found = read_identity(&file, &bytes)?;
-            if found.migrating && found.node == node.node {
-                return Ok(());
-            }
+            found.migrating && found.node == node.node
         }
-        Err(error) if error.kind() == io::ErrorKind::NotFound => {
-            if is_unused(path).map_err(at(path))? {
-                return Ok(());
-            }
-        }
-        Err(source) => return Err(DataDirError::Io { path: file, source }),
+        None => is_unused(path).map_err(at(path))?,
+    };
+    if !takes_it {
+        return Err(at(path)(io::ErrorKind::DirectoryNotEmpty.into()));
     }
-    Err(DataDirError::Io {
-        path: path.to_owned(),
-        source: io::ErrorKind::DirectoryNotEmpty.into(),
-    })
+    Ok(())
+}
+
+fn read_if_present(file: &Path) -> Result<Option<Vec<u8>>, DataDirError> {
+    match fs::read(file) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        read => read.map(Some).map_err(at(file)),
+    }
 }
 
 /// Adds the path to an I/O error.
@@ -574,9 +558,6 @@ fn lock(path: &Path) -> Result<File, DataDirError> {
     match lock.try_lock() {
         Ok(()) => Ok(lock),
         Err(TryLockError::WouldBlock) => Err(DataDirError::Locked(path.to_owned())),
-        Err(TryLockError::Error(source)) => Err(DataDirError::Io {
-            path: lock_path,
-            source,
-        }),
+        Err(TryLockError::Error(source)) => Err(at(&lock_path)(source)),
     }
 }
