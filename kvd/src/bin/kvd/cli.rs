@@ -16,7 +16,9 @@ use crate::dev::DevFlags;
 use crate::export::ExportFlags;
 use crate::health::HealthFlags;
 use crate::import::ImportFlags;
-use crate::maintenance::{AclCommand, ArchiveCommand, LoadFlags, MemberFlags, SaveFlags};
+use crate::maintenance::{
+    AclCommand, ArchiveCommand, LoadFlags, MemberFlags, RestoreFlags, SaveFlags,
+};
 use crate::plugin::PluginCommand;
 use crate::shard::ShardFlags;
 use crate::status::StatusFlags;
@@ -100,17 +102,8 @@ pub(crate) enum SnapshotCommand {
     Restore {
         /// Backup file
         file: PathBuf,
-        /// Data directory to create; it may hold backups, but nothing else
-        directory: PathBuf,
-        /// Move a stopped node that is in the directory to the folder replaced-1 there
-        #[arg(long)]
-        replace: bool,
-        /// Name of the node [default: its --name at the first start, or else the last component of
-        /// the data directory]
-        #[arg(long, env = "KVD_NAME")]
-        name: Option<String>,
         #[command(flatten)]
-        engine: EngineFlags,
+        restore: RestoreFlags,
     },
     /// Copy keys from a backup into a running cluster
     Load {

@@ -2,19 +2,16 @@
 
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStringExt as _;
-use std::path::PathBuf;
 
 use indicatif::HumanBytes;
 use kvd::archive::{self, Archive, Location, Moment, Plan, Target, Timeline};
-use kvd::config::{EngineFlags, default_name};
-use kvd::data_dir::{Birth, KeepOwner};
 use kvd::env::{Clock as _, SystemClock};
 use kvd::offline::archive::{CommandName, Filter, Found, Rebuilt};
 use kvd::{date, exit, progress};
 
+use super::RestoreFlags;
 use super::load::LoadFlags;
 use super::scratch::ScratchFlags;
-use super::{engine, make_room, report_new_cluster};
 use crate::output::{say, table};
 use crate::{Failed, logging};
 
@@ -28,19 +25,10 @@ pub(crate) enum ArchiveCommand {
     Restore {
         #[command(flatten)]
         archive: ArchiveFlags,
-        /// Data directory to create; it may hold backups, but nothing else
-        directory: PathBuf,
         #[command(flatten)]
         moment: MomentFlags,
-        /// Move a stopped node that is in the directory to the folder replaced-1 there
-        #[arg(long)]
-        replace: bool,
-        /// Name of the node [default: its --name at the first start, or else the last component of
-        /// the data directory]
-        #[arg(long, env = "KVD_NAME")]
-        name: Option<String>,
         #[command(flatten)]
-        engine: EngineFlags,
+        restore: RestoreFlags,
     },
     /// Copy keys from a moment into a running cluster
     Load {
@@ -166,26 +154,19 @@ pub(crate) fn archive(command: ArchiveCommand) -> Result<(), Failed> {
         ArchiveCommand::Find(flags) => find(&flags)?,
         ArchiveCommand::Restore {
             archive,
-            directory,
             moment,
-            replace,
-            name,
-            engine: flags,
+            restore,
         } => {
-            let engine = engine(&flags, None)?;
-            let _owner = KeepOwner::of(&directory);
-            let (archive, plan) = make_room(&directory, replace, || {
+            let check = || {
                 let archive = archive.open()?;
                 moment.plan(&archive).map(|plan| (archive, plan))
-            })?;
-            let birth = Birth {
-                name: name.unwrap_or_else(|| default_name(&directory)),
-                backend: engine.name.clone(),
-                found: true,
             };
-            let mut rebuilt = Rebuilt::create(&directory, &birth, &engine.open, progress::bytes)?;
-            replay(&mut rebuilt, &archive, &plan)?;
-            report_new_cluster(&rebuilt.into_cluster()?, &directory, &engine.spec);
+            restore.run(check, |(archive, plan), birth, open| {
+                let mut rebuilt =
+                    Rebuilt::create(&restore.directory, birth, open, progress::bytes)?;
+                replay(&mut rebuilt, &archive, &plan)?;
+                Ok(rebuilt.into_cluster()?)
+            })?;
         }
         ArchiveCommand::Load {
             archive,

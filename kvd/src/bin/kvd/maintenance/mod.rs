@@ -11,7 +11,7 @@ mod remote;
 mod save;
 mod scratch;
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use kvd::config::{Config, EngineFlags, RecoverFlags, default_name};
 use kvd::data_dir::{Birth, DataDir, DataDirError, KeepOwner, is_half_restored, set_aside};
@@ -107,20 +107,49 @@ fn engine_of(flags: &EngineFlags, flag: &str, directory: &Path) -> Result<Engine
     Ok(engine)
 }
 
+#[derive(Debug, clap::Args)]
+pub(crate) struct RestoreFlags {
+    /// Data directory to create; it may hold backups, but nothing else
+    directory: PathBuf,
+    /// Move a stopped node that is in the directory to the folder replaced-1 there
+    #[arg(long)]
+    replace: bool,
+    /// Name of the node [default: its --name at the first start, or else the last component of
+    /// the data directory]
+    #[arg(long, env = "KVD_NAME")]
+    name: Option<String>,
+    #[command(flatten)]
+    engine: EngineFlags,
+}
+
+impl RestoreFlags {
+    /// `check` validates the source before anything changes. `fill` restores it as a new cluster.
+    fn run<T>(
+        &self,
+        check: impl FnOnce() -> Result<T, Failed>,
+        fill: impl FnOnce(T, &Birth, &OpenEngine) -> Result<(Reborn, Option<Label>), Failed>,
+    ) -> Result<(), Failed> {
+        let (directory, engine) = (&self.directory, engine(&self.engine, None)?);
+        let _owner = KeepOwner::of(directory);
+        let source = make_room(directory, self.replace, check)?;
+        let birth = Birth {
+            name: self.name.clone().unwrap_or_else(|| default_name(directory)),
+            backend: engine.name,
+            found: true,
+        };
+        let restored = fill(source, &birth, &engine.open)?;
+        report_new_cluster(&restored, directory, &engine.spec);
+        Ok(())
+    }
+}
+
 /// `kvd snapshot`.
 pub(crate) fn snapshot(command: SnapshotCommand) -> Result<(), Failed> {
     match command {
         SnapshotCommand::Save(flags) => save::save(&flags),
-        SnapshotCommand::Restore {
-            file,
-            directory,
-            replace,
-            name,
-            engine: flags,
-        } => {
-            let engine = engine(&flags, None)?;
-            let _owner = KeepOwner::of(&directory);
-            make_room(&directory, replace, || match replace {
+        SnapshotCommand::Restore { file, restore } => {
+            let directory = &restore.directory;
+            let check = || match restore.replace {
                 true if is_within(&file, &directory.join("groups")) => Err(Failed::new(
                     exit::USAGE,
                     format!(
@@ -134,24 +163,12 @@ pub(crate) fn snapshot(command: SnapshotCommand) -> Result<(), Failed> {
                     .map_err(|error| failed(error.into())),
                 // The restore itself verifies before it writes.
                 false => Ok(()),
-            })?;
-            let birth = Birth {
-                name: name.unwrap_or_else(|| default_name(&directory)),
-                backend: engine.name.clone(),
-                found: true,
             };
-            let random = Random::from_os();
-            let reborn = offline::restore_with_progress(
-                &file,
-                &directory,
-                &birth,
-                &engine.open,
-                &random,
-                kvd::progress::bytes,
-            )
-            .map_err(failed)?;
-            report_new_cluster(&reborn, &directory, &engine.spec);
-            Ok(())
+            restore.run(check, |(), birth, open| {
+                let (random, bars) = (Random::from_os(), kvd::progress::bytes);
+                offline::restore_with_progress(&file, directory, birth, open, &random, bars)
+                    .map_err(failed)
+            })
         }
         SnapshotCommand::Load { file, load } => load.run(|source| {
             source.load_backup(&file)?;
