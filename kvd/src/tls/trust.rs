@@ -8,9 +8,9 @@ use std::path::Path;
 
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::{verify_server_cert_signed_by_trust_anchor, verify_server_name};
-use rustls::crypto::{verify_tls12_signature, verify_tls13_signature_with_raw_key};
+use rustls::crypto::verify_tls12_signature;
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
-use rustls::{CertificateError, DigitallySignedStruct, Error, RootCertStore, SignatureScheme};
+use rustls::{CertificateError, DigitallySignedStruct, Error, RootCertStore};
 
 use super::certificate::{Certificate, Purpose};
 use super::diagnosis::{Cause, refine};
@@ -303,20 +303,45 @@ pub(super) fn verify_tls12(
         .ok_or(CertificateError::BadSignature.into())
 }
 
-pub(super) fn verify_tls13(
-    message: &[u8],
-    leaf: &CertificateDer<'_>,
-    signature: &DigitallySignedStruct,
-) -> Result<HandshakeSignatureValid, Error> {
-    let key = Certificate::parse(leaf)?.public_key();
-    verify_tls13_signature_with_raw_key(message, &key, signature, algorithms())
-}
-
 fn root_store(certificates: impl IntoIterator<Item = CertificateDer<'static>>) -> RootCertStore {
     let mut roots = RootCertStore::empty();
     roots.add_parsable_certificates(certificates);
     roots
 }
+
+/// The methods that rustls requires of the verifiers of both sides.
+macro_rules! signature_methods {
+    () => {
+        fn verify_tls12_signature(
+            &self,
+            message: &[u8],
+            leaf: &CertificateDer<'_>,
+            signature: &rustls::DigitallySignedStruct,
+        ) -> Result<HandshakeSignatureValid, Error> {
+            $crate::tls::trust::verify_tls12(message, leaf, signature)
+        }
+
+        fn verify_tls13_signature(
+            &self,
+            message: &[u8],
+            leaf: &CertificateDer<'_>,
+            signature: &rustls::DigitallySignedStruct,
+        ) -> Result<HandshakeSignatureValid, Error> {
+            let key = Certificate::parse(leaf)?.public_key();
+            rustls::crypto::verify_tls13_signature_with_raw_key(
+                message,
+                &key,
+                signature,
+                algorithms(),
+            )
+        }
+
+        fn supported_verify_schemes(&self) -> Vec<rustls::SignatureScheme> {
+            algorithms().supported_schemes()
+        }
+    };
+}
+pub(super) use signature_methods;
 
 impl ServerCertVerifier for Trust {
     fn verify_server_cert(
@@ -331,25 +356,5 @@ impl ServerCertVerifier for Trust {
         Ok(ServerCertVerified::assertion())
     }
 
-    fn verify_tls12_signature(
-        &self,
-        message: &[u8],
-        leaf: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        verify_tls12(message, leaf, signature)
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        leaf: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        verify_tls13(message, leaf, signature)
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        algorithms().supported_schemes()
-    }
+    signature_methods!();
 }
