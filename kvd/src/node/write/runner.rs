@@ -18,9 +18,11 @@ use crate::raft::apply::rehearsal::{Base, Control, Prepared, Rehearsal};
 use crate::raft::entry::{Group, Stamp};
 use crate::scripting::{Allowance, ScriptContext, Scripts};
 
-/// A sole member runs scripts on the Raft thread while those of one entry take less than the first
-/// time. That saves two wake-ups. After the second time they start again on a worker.
+/// While the scripts of one entry take less than this, a sole member runs the next ones on the Raft
+/// thread. That saves two wake-ups.
 const SHORT_TIME: Duration = Duration::from_millis(1);
+
+/// Scripts that have run on the Raft thread for this long start again on a worker.
 const IN_PLACE_TIME_MAX: Duration = Duration::from_millis(5);
 
 /// What scripts need of their node.
@@ -62,16 +64,12 @@ impl ScriptRunner {
         control: Arc<Control>,
     ) -> Option<(Result<Prepared, Stop>, Duration)> {
         let began = Instant::now();
-        let (scripts, disk, store) = (
-            Arc::clone(&self.scripts),
-            self.core.disk.clone(),
-            self.core.machine.store().clone(),
-        );
+        // Not the whole core: a script that is still running must not keep the log open.
+        let (disk, store) = (self.core.disk.clone(), self.core.machine.store().clone());
+        let scripts = self.scripts.clone();
         let (audience, access) = (self.audience.clone(), self.access.clone());
-        let (expiry_floor, bytes) = (
-            self.core.machine.expiry_floor(),
-            script_bytes_max(self.core.settings.limits.group_bytes_max),
-        );
+        let expiry_floor = self.core.machine.expiry_floor();
+        let bytes = script_bytes_max(self.core.settings.limits.group_bytes_max);
         let count = groups.len();
         let run = move |control: &Control| {
             let started = Instant::now();
