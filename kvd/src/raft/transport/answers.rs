@@ -43,7 +43,7 @@ impl<'a> Answers<'a> {
     /// whether it needs a response.
     pub(super) fn is_request(&mut self, frame: &Frame) -> Result<bool, WireError> {
         if frame.group != self.group {
-            return Err(Malformed("frame: of another group").into());
+            return Err(Malformed("frame: wrong Raft group").into());
         }
         self.used = Instant::now();
         Ok(frame.kind != KEEPALIVE)

@@ -170,11 +170,7 @@ async fn a_moved_client_is_unregistered_after_a_kill_or_disconnect() {
             assert_eq!(client.0.read(&mut [0]).await.unwrap(), 0);
         }
         drop(client);
-        let gone = async {
-            while sides.world.server.connected() > 0 {
-                tokio::task::yield_now().await;
-            }
-        };
+        let gone = sides.world.until_deserted();
         tokio::time::timeout(Duration::from_secs(20), gone)
             .await
             .expect("the connection ends");

@@ -4,10 +4,7 @@ use super::*;
 
 #[tokio::test]
 async fn clearing_requirepass_admits_connected_clients() {
-    let world = World::with(Values {
-        requirepass: Some("secret".to_owned()),
-        ..Values::default()
-    });
+    let world = World::with_password();
     let (mut first, mut second) = (world.client(), world.client());
     first
         .says("PING\r\n", "-NOAUTH Authentication required.\r\n")
@@ -23,10 +20,7 @@ async fn clearing_requirepass_admits_connected_clients() {
 
 #[tokio::test]
 async fn commands_are_refused_before_auth() {
-    let world = World::with(Values {
-        requirepass: Some("secret".to_owned()),
-        ..Values::default()
-    });
+    let world = World::with_password();
     let mut client = world.client();
     client
         .says(
@@ -54,14 +48,9 @@ async fn commands_are_refused_before_auth() {
         )
         .await;
     // QUIT is served to anyone.
-    assert_eq!(
-        {
-            let mut client = world.client();
-            client.send("QUIT\r\n").await;
-            client.rest().await
-        },
-        "+OK\r\n"
-    );
+    let mut client = world.client();
+    client.send("QUIT\r\n").await;
+    assert_eq!(client.rest().await, "+OK\r\n");
 }
 
 #[tokio::test]
@@ -81,9 +70,7 @@ async fn connections_beyond_maxclients_are_refused() {
     assert!(stats.contains("rejected_connections:1\r\n"), "{stats}");
     first.send("QUIT\r\n").await;
     first.rest().await;
-    while world.server.connected() > 0 {
-        tokio::task::yield_now().await;
-    }
+    world.until_deserted().await;
     world.client().says("PING\r\n", "+PONG\r\n").await;
 }
 

@@ -5,10 +5,7 @@ use super::*;
 #[tokio::test]
 async fn only_cluster_aware_clients_get_moved_redirects() {
     let world = World::new();
-    world.fake.state().elsewhere = Some(Member {
-        client_addr: "other:7000".to_owned(),
-        ..Member::default()
-    });
+    world.follow("other:7000");
     let moved = "-MOVED 15495 other:7000\r\n";
     let mut plain = world.client();
     plain
@@ -69,10 +66,7 @@ async fn disabling_cluster_mode_reports_a_standalone_server() {
     assert!(info.contains("cluster_enabled:0\r\n"), "{info}");
     client.send("HELLO 3\r\n").await;
     client.hears("%7\r\n").await;
-    let mut said = String::new();
-    while !said.ends_with("modules *0 ") {
-        said += &(client.line().await + " ");
-    }
+    let said = client.lines_until("modules *0 ").await;
     assert!(said.contains("mode $10 standalone "), "{said}");
 }
 
@@ -141,9 +135,7 @@ async fn a_disconnect_ends_a_blocked_wait() {
         tokio::task::yield_now().await;
     }
     drop(client);
-    while world.server.connected() > 0 {
-        tokio::time::sleep(Duration::from_millis(10)).await;
-    }
+    world.until_deserted().await;
 }
 
 #[tokio::test]
@@ -203,10 +195,7 @@ async fn local_reads_are_not_redirected() {
         follower_writes: RedirectMode::Redirect,
         ..Values::default()
     });
-    world.fake.state().elsewhere = Some(Member {
-        client_addr: "other:7000".to_owned(),
-        ..Member::default()
-    });
+    world.follow("other:7000");
     let mut client = world.client();
     client
         .says("GET a\r\nSET a 1\r\n", "$-1\r\n-MOVED 15495 other:7000\r\n")
@@ -216,10 +205,7 @@ async fn local_reads_are_not_redirected() {
 #[tokio::test]
 async fn a_redirect_capable_client_is_redirected_for_reads_and_writes() {
     let world = World::new();
-    world.fake.state().elsewhere = Some(Member {
-        client_addr: "leader:6379".to_owned(),
-        ..Member::default()
-    });
+    world.follow("leader:6379");
     let mut client = world.client();
     client.says("SET a 1\r\n", "+OK\r\n").await;
     client.says("CLIENT CAPA redirect\r\n", "+OK\r\n").await;
@@ -281,10 +267,7 @@ async fn an_open_backup_is_owned_by_one_connection() {
 #[tokio::test]
 async fn redirects_have_no_brackets_around_an_ipv6_host() {
     let world = World::new();
-    world.fake.state().elsewhere = Some(Member {
-        client_addr: "[::1]:7000".to_owned(),
-        ..Member::default()
-    });
+    world.follow("[::1]:7000");
     let mut client = world.client();
     client.says("CLIENT CAPA redirect\r\n", "+OK\r\n").await;
     client.says("SET a 1\r\n", "-REDIRECT ::1:7000\r\n").await;

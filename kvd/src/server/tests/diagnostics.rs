@@ -146,10 +146,7 @@ async fn the_slow_log_has_no_passwords() {
              default secret SETNAME me\r\nSLOWLOG GET\r\nECHO end\r\n",
         )
         .await;
-    let mut said = String::new();
-    while !said.ends_with("end ") {
-        said += &(client.line().await + " ");
-    }
+    let said = client.lines_until("end ").await;
     assert!(!said.contains("secret"), "{said}");
     for shown in [
         "requirepass $10 (redacted)",

@@ -63,6 +63,28 @@ impl World {
         World { fake, server }
     }
 
+    fn with_password() -> Self {
+        Self::with(Values {
+            requirepass: Some("secret".to_owned()),
+            ..Values::default()
+        })
+    }
+
+    /// Makes another node the leader.
+    fn follow(&self, client_addr: &str) {
+        self.fake.state().elsewhere = Some(Member {
+            client_addr: client_addr.to_owned(),
+            ..Member::default()
+        });
+    }
+
+    /// Waits until the server has no client left.
+    async fn until_deserted(&self) {
+        while self.server.connected() > 0 {
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+    }
+
     fn client(&self) -> Client {
         self.client_from("127.0.0.1:50000")
     }
@@ -116,14 +138,19 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Client<S> {
         line
     }
 
+    /// Reads lines until their text ends with `end`. A space takes the place of each CRLF.
+    async fn lines_until(&mut self, end: &str) -> String {
+        let mut said = String::new();
+        while !said.ends_with(end) {
+            said += &(self.line().await + " ");
+        }
+        said
+    }
+
     /// One bulk or verbatim string.
     async fn text(&mut self, request: &str) -> String {
         self.send(request).await;
-        let mut head = String::new();
-        while !head.ends_with("\r\n") {
-            head.push(char::from(self.0.read_u8().await.unwrap()));
-        }
-        let len: usize = head[1..].trim_end().parse().unwrap();
+        let len: usize = self.line().await[1..].parse().unwrap();
         let mut text = vec![0; len + 2];
         self.0.read_exact(&mut text).await.unwrap();
         text.truncate(len);

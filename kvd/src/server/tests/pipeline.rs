@@ -126,9 +126,7 @@ async fn a_client_that_never_reads_is_closed() {
     let set = format!("*3\r\n$3\r\nSET\r\n$1\r\na\r\n$100000\r\n{value}\r\n");
     client.says(&set, "+OK\r\n").await;
     client.send("GET a\r\nGET a\r\n").await;
-    while world.server.connected() > 0 {
-        tokio::time::sleep(Duration::from_secs(1)).await;
-    }
+    world.until_deserted().await;
 }
 
 #[tokio::test]

@@ -60,9 +60,7 @@ async fn a_disconnect_removes_the_clients_subscriptions() {
         .await;
     assert_eq!(world.publish("news", "x"), 1);
     drop(client);
-    while world.server.connected() > 0 {
-        tokio::task::yield_now().await;
-    }
+    world.until_deserted().await;
     assert_eq!(world.publish("news", "x"), 0);
 }
 

@@ -76,10 +76,7 @@ async fn the_limit_holds_for_blocked_clients_and_single_requests() {
 
 #[tokio::test(start_paused = true)]
 async fn an_unauthenticated_client_has_a_small_limit() {
-    let world = World::with(Values {
-        requirepass: Some("secret".to_owned()),
-        ..Values::default()
-    });
+    let world = World::with_password();
     let mut client = world.client();
     client.send(&echo().0.repeat(2000)).await;
     assert!(client.rest().await.contains("limit of 1048576 bytes"));

@@ -169,18 +169,12 @@ async fn only_exec_can_fail_on_the_state_of_the_cluster() {
         "-MOVED 15495 other:7000\r\n",
     );
     for (client, refused) in [(&mut plain, down), (&mut aware, moved)] {
-        {
-            let mut state = world.fake.state();
-            (state.refusal, state.elsewhere) = (None, None);
-            if refused == down {
-                state.leaderless = true;
-                state.refusal = Some(Reply::error("CLUSTERDOWN The cluster is down"));
-            } else {
-                state.elsewhere = Some(Member {
-                    client_addr: "other:7000".to_owned(),
-                    ..Member::default()
-                });
-            }
+        if refused == down {
+            world.fake.state().leaderless = true;
+            world.fake.state().refusal = Some(Reply::error("CLUSTERDOWN The cluster is down"));
+        } else {
+            world.fake.state().refusal = None;
+            world.follow("other:7000");
         }
         let queued = "MULTI\r\nSET a 1\r\nGET a\r\n";
         client
