@@ -29,14 +29,14 @@ pub(super) struct Inner {
     pub(super) store: Store,
     pub(super) snapshots: SnapshotDir,
     pub(super) folder: tempfile::TempDir,
-    pub(super) state: Mutex<State>,
+    pub(super) state: Mutex<FakeState>,
     /// Notified when a leader becomes known.
     pub(super) led: Notify,
     pub(super) audience: Audience,
 }
 
 #[derive(Default)]
-pub(super) struct State {
+pub(super) struct FakeState {
     pub(super) index: u64,
     pub(super) groups: Vec<usize>,
     pub(super) refusal: Option<Reply>,
@@ -75,7 +75,7 @@ impl Fake {
         }))
     }
 
-    pub(super) fn state(&self) -> std::sync::MutexGuard<'_, State> {
+    pub(super) fn state(&self) -> std::sync::MutexGuard<'_, FakeState> {
         self.0.state.lock().unwrap()
     }
 

@@ -125,7 +125,7 @@ impl Topology {
     }
 
     /// The cluster as one node sees it now. `turn` chooses the node to try first.
-    pub(super) fn glance(&self, turn: usize) -> Result<Self> {
+    pub(super) fn ask_one_node(&self, turn: usize) -> Result<Self> {
         let Kind::Cluster(Members { seed, addrs }) = &self.kind else {
             return Ok(self.clone());
         };
@@ -147,7 +147,7 @@ impl Topology {
 
     /// The cluster as it is now. It fails unless that is settled.
     pub(super) fn survey(&self) -> Result<Self> {
-        self.glance(0)?.confirmed()
+        self.ask_one_node(0)?.confirmed()
     }
 
     /// Has each primary confirm that it serves its slots, and that none of them is migrating.

@@ -24,7 +24,7 @@ pub(super) enum Frame {
 }
 
 #[derive(Default)]
-pub(super) struct State {
+pub(super) struct FeedState {
     /// The offset after the last byte of the stream that has arrived.
     pub(super) received: u64,
     /// The number of snapshots begun. Offsets after different ones cannot be compared.
@@ -46,7 +46,7 @@ pub(super) struct State {
 
 pub(super) struct Feed {
     spool: Spool,
-    state: Mutex<State>,
+    state: Mutex<FeedState>,
 }
 
 impl Feed {
@@ -57,7 +57,7 @@ impl Feed {
         })
     }
 
-    pub(super) fn state(&self) -> MutexGuard<'_, State> {
+    pub(super) fn state(&self) -> MutexGuard<'_, FeedState> {
         self.state.lock().expect("no panic while held")
     }
 

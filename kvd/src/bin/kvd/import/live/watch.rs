@@ -20,9 +20,9 @@ const PATIENCE: Duration = Duration::from_secs(60);
 pub(super) struct Watch<'a> {
     import: &'a Import,
     pub(super) topology: Topology,
-    /// Counts the glances, which go to each node in turn.
+    /// Counts the polls, which go to each node in turn.
     turn: usize,
-    next_glance: Duration,
+    next_poll: Duration,
     /// Why the last survey has failed, and since when.
     problem: Option<(Failed, Duration)>,
 }
@@ -33,19 +33,19 @@ impl<'a> Watch<'a> {
             import,
             topology,
             turn: 0,
-            next_glance: stopwatch() + INTERVAL,
+            next_poll: stopwatch() + INTERVAL,
             problem: None,
         }
     }
 
     /// Asks one node, if that is due, and sends the link of a shard to its new primary.
     pub(super) fn poll(&mut self, streams: &[Stream]) -> Result<(), Stop> {
-        if !self.topology.is_cluster() || stopwatch() < self.next_glance {
+        if !self.topology.is_cluster() || stopwatch() < self.next_poll {
             return Ok(());
         }
         self.turn += 1;
-        let seen = self.topology.glance(self.turn);
-        self.next_glance = stopwatch() + INTERVAL;
+        let seen = self.topology.ask_one_node(self.turn);
+        self.next_poll = stopwatch() + INTERVAL;
         match seen {
             Ok(seen) if seen.layout() != self.topology.layout() => Err(Stop::Moved),
             Ok(seen) if seen.stamp() != self.topology.stamp() => match seen.confirmed() {
@@ -96,7 +96,7 @@ impl<'a> Watch<'a> {
         self.turn += 1;
         let seen = self
             .topology
-            .glance(self.turn)
+            .ask_one_node(self.turn)
             .and_then(Topology::confirmed);
         let is_finishing = self.import.cutover.load(Ordering::Relaxed);
         match (&seen, &self.problem) {
