@@ -124,6 +124,11 @@ impl Endpoint {
         self.user.as_deref()
     }
 
+    /// Whether a connection begins with AUTH.
+    pub(crate) fn has_login(&self) -> bool {
+        self.user.is_some() || self.password.is_some()
+    }
+
     /// The database that the URL named. [`connect`](Self::connect) does not select it.
     pub(crate) fn database(&self) -> Option<u32> {
         self.database
@@ -145,7 +150,7 @@ impl Endpoint {
             Security::Tls(config) => Some(config.clone()),
         };
         let mut client = Client::new(Stream::connect(&self.addr, tls, timeout)?);
-        if self.user.is_some() || self.password.is_some() {
+        if self.has_login() {
             let mut auth = vec![&b"AUTH"[..]];
             auth.extend(self.user.as_deref());
             auth.push(self.password.as_deref().unwrap_or_default());

@@ -9,6 +9,8 @@ mod endpoint;
 mod flags;
 pub(crate) mod retry;
 mod roster;
+#[cfg(test)]
+pub(crate) mod scripted;
 pub(crate) mod shards;
 mod slots;
 mod source;

@@ -10,7 +10,7 @@ use kvd_core::resp::Reply;
 use super::{Failed, Result};
 use crate::client::retry::{COPY_PATIENCE, retry};
 use crate::client::shards::Shard;
-use crate::client::{Cluster, Endpoint, REPLY_TIME, field, integer, items, text};
+use crate::client::{Cause, Cluster, Endpoint, REPLY_TIME, field, integer, items, text};
 
 pub(super) struct Target {
     pub(super) cluster: Cluster,
@@ -154,6 +154,10 @@ impl Target {
         retry(COPY_PATIENCE, || {
             self.cluster.receive().map_err(|mut failed| {
                 failed.message = failed.message.trim_start_matches("ERR ").to_owned();
+                // The login has worked before, so this counts as a failed connection.
+                if failed.cause == Cause::Login && self.cluster.member().has_login() {
+                    failed.code = exit::IO;
+                }
                 failed.at(self.prefix() + self.cluster.member().addr())
             })
         })
@@ -164,4 +168,31 @@ fn feature_level(info: &Reply) -> Option<u16> {
     let info = text(info);
     let (_, rest) = info.split_once("raft_feature_level:")?;
     rest.lines().next()?.parse().ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::client::scripted;
+
+    #[test]
+    fn a_login_that_is_refused_midway_keeps_the_released_exit_code() {
+        for (password, refusal, code) in [
+            (Some("old"), "WRONGPASS invalid password", exit::IO),
+            (None, "NOAUTH Authentication required.", exit::CONFIG),
+        ] {
+            let node = scripted::server(format!("-{refusal}\r\n")).or_login(None, password);
+            let mut target = Target {
+                cluster: Cluster::new(&node, &[]),
+                shard: None,
+                limits: Limits::default(),
+                level: FEATURE_LEVEL,
+                clock: Clock::starting_at(0),
+                is_cluster: false,
+            };
+            let failed = target.call(&["IMPORT", "STATUS"]).unwrap_err();
+            assert!(failed.message.ends_with(refusal), "{failed}");
+            assert_eq!(failed.code, code, "{refusal}");
+        }
+    }
 }
