@@ -306,3 +306,25 @@ fn greet(member: &Endpoint) -> Result<Client> {
         _ => Ok(client),
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::client::scripted;
+
+    #[test]
+    fn a_redirect_from_a_server_that_is_not_confirmed_is_not_followed() {
+        let unnamed = scripted::server(String::new());
+        let announced = scripted::server(format!("-MOVED 0 {unnamed}\r\n"));
+        let (host, port) = announced.addr().split_once(':').unwrap();
+        let slots = format!("*1\r\n*3\r\n:0\r\n:9\r\n*3\r\n+{host}\r\n:{port}\r\n+id\r\n");
+        let first = scripted::server(slots);
+        let mut cluster = Cluster::new(&first, &[]);
+        assert!(cluster.discover());
+        for _ in 0..4 {
+            let lost = |_: &mut Cluster| Err::<(), _>(disconnected(ErrorKind::BrokenPipe.into()));
+            cluster.attempt(lost).unwrap_err();
+            assert!([first.addr(), announced.addr()].contains(&cluster.member().addr()));
+        }
+    }
+}

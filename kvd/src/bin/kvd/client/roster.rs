@@ -5,7 +5,7 @@ use kvd::metrics::status::ClusterStatus;
 use kvd_core::address;
 use kvd_core::resp::Reply;
 
-use super::{Endpoint, REPLY_TIME, accepted, disconnected, integer, items, text};
+use super::{Cause, Endpoint, REPLY_TIME, accepted, disconnected, integer, items, text};
 use crate::{Failed, Result};
 
 #[derive(Default)]
@@ -27,8 +27,15 @@ impl Roster {
 
     /// Fails unless `node` lists one of these members too. An announced address may lead to another
     /// server from here, as when the first node was reached through a tunnel.
+    ///
+    /// `node` gets the login, since the user's cluster has named it. It may not name a further one.
     pub(super) fn confirm(&self, node: &Endpoint) -> Result {
-        let theirs = Roster::ask(node, self.command).map_err(Failed::transient)?;
+        let theirs = Roster::ask(node, self.command).map_err(|mut failed| {
+            if let Cause::Redirected(_) = failed.cause {
+                failed.cause = Cause::Unavailable;
+            }
+            failed.transient()
+        })?;
         let is_known = |id: &String| self.members.iter().any(|(known, _)| known == id);
         match theirs.members.iter().any(|(id, _)| is_known(id)) {
             true => Ok(()),
