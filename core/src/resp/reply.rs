@@ -81,6 +81,13 @@ impl Reply {
         Reply::Bulk(Bytes::copy_from_slice(bytes.as_ref()))
     }
 
+    /// A map of names and their values.
+    #[doc(hidden)]
+    pub fn fields(fields: impl IntoIterator<Item = (&'static str, Reply)>) -> Self {
+        let pair = |(name, value)| (Reply::bulk(name), value);
+        Reply::Map(fields.into_iter().map(pair).collect())
+    }
+
     /// A verbatim string of plain text (`txt`).
     pub fn text(text: impl Into<Bytes>) -> Self {
         Reply::Verbatim {

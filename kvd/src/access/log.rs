@@ -158,11 +158,6 @@ impl Entry {
                 ("timestamp-last-updated", wall(self.at)),
             ]);
         }
-        Reply::Map(
-            fields
-                .into_iter()
-                .map(|(name, value)| (Reply::bulk(name), value))
-                .collect(),
-        )
+        Reply::fields(fields)
     }
 }

@@ -302,22 +302,13 @@ impl<'e, 'a> Execution<'e, 'a> {
             .iter()
             .map(|library| library.functions.len())
             .sum();
-        let counts = Reply::Map(vec![
-            (
-                Reply::bulk("libraries_count"),
-                Reply::Int(libraries.len() as i64),
-            ),
-            (Reply::bulk("functions_count"), Reply::Int(functions as i64)),
+        let counts = Reply::fields([
+            ("libraries_count", Reply::Int(libraries.len() as i64)),
+            ("functions_count", Reply::Int(functions as i64)),
         ]);
-        Ok(Reply::Map(vec![
-            (
-                Reply::bulk("running_script"),
-                self.scripts.running.describe_function(),
-            ),
-            (
-                Reply::bulk("engines"),
-                Reply::Map(vec![(Reply::bulk("LUA"), counts)]),
-            ),
+        Ok(Reply::fields([
+            ("running_script", self.scripts.running.describe_function()),
+            ("engines", Reply::fields([("LUA", counts)])),
         ]))
     }
 }

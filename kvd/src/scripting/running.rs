@@ -144,11 +144,11 @@ impl Running {
     pub(super) fn describe_function(&self) -> Reply {
         let describe = |script: &Script| {
             let command = script.fcall.clone()?;
-            Some(Reply::Map(vec![
-                (Reply::bulk("name"), command[1].clone()),
-                (Reply::bulk("command"), Reply::Array(command)),
+            Some(Reply::fields([
+                ("name", command[1].clone()),
+                ("command", Reply::Array(command)),
                 (
-                    Reply::bulk("duration_ms"),
+                    "duration_ms",
                     Reply::Int(script.budget.elapsed().as_millis() as i64),
                 ),
             ]))

@@ -86,16 +86,13 @@ fn links(status: &Status, wall_ms: u64) -> Reply {
     let text = |text: &str| Reply::bulk_from(text);
     let links = status.members.iter().filter_map(|member| {
         let since_ms = wall_ms.saturating_sub(member.connected_ms?);
-        Some(Reply::Map(vec![
-            (text("direction"), text("to")),
-            (
-                text("node"),
-                Reply::bulk(node_name(status.cluster, member.id)),
-            ),
-            (text("create-time"), Reply::Int(since_ms as i64)),
-            (text("events"), text("rw")),
-            (text("send-buffer-allocated"), Reply::Int(0)),
-            (text("send-buffer-used"), Reply::Int(0)),
+        Some(Reply::fields([
+            ("direction", text("to")),
+            ("node", Reply::bulk(node_name(status.cluster, member.id))),
+            ("create-time", Reply::Int(since_ms as i64)),
+            ("events", text("rw")),
+            ("send-buffer-allocated", Reply::Int(0)),
+            ("send-buffer-used", Reply::Int(0)),
         ]))
     });
     Reply::Array(links.collect())
@@ -152,38 +149,35 @@ fn shard(Listed { slots, status }: &Listed, tls: bool) -> Reply {
     let nodes = members(status).into_iter().map(|member| {
         let (host, port) = host_port(&member.member.client_addr);
         let mut fields = vec![
+            ("id", Reply::bulk(node_name(status.cluster, member.id))),
+            ("port", Reply::Int(port)),
+            ("ip", text(&host)),
+            ("endpoint", text(&host)),
             (
-                text("id"),
-                Reply::bulk(node_name(status.cluster, member.id)),
-            ),
-            (text("port"), Reply::Int(port)),
-            (text("ip"), text(&host)),
-            (text("endpoint"), text(&host)),
-            (
-                text("role"),
+                "role",
                 text(if member.leader { "master" } else { "replica" }),
             ),
             (
-                text("replication-offset"),
+                "replication-offset",
                 Reply::Int(member.matched.unwrap_or(status.committed) as i64),
             ),
             (
-                text("health"),
+                "health",
                 text(if member.is_down { "fail" } else { "online" }),
             ),
         ];
         // Some clients read only `port`, so it has the TLS port too.
         if tls {
-            fields.insert(2, (text("tls-port"), Reply::Int(port)));
+            fields.insert(2, ("tls-port", Reply::Int(port)));
         }
-        Reply::Map(fields)
+        Reply::fields(fields)
     });
-    Reply::Map(vec![
+    Reply::fields([
         (
-            text("slots"),
+            "slots",
             Reply::Array(slots.iter().flat_map(bounds).collect()),
         ),
-        (text("nodes"), Reply::Array(nodes.collect())),
+        ("nodes", Reply::Array(nodes.collect())),
     ])
 }
 

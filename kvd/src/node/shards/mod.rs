@@ -211,12 +211,3 @@ impl ShardNode {
         }))
     }
 }
-
-/// A map of names and values, as a reply.
-fn fields<const N: usize>(fields: [(&'static str, Reply); N]) -> Reply {
-    Reply::Map(
-        fields
-            .map(|(name, value)| (Reply::bulk(name), value))
-            .into(),
-    )
-}

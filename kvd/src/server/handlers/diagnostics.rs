@@ -39,9 +39,9 @@ impl<S: Host> Session<S> {
                     let bounds = bounds
                         .into_iter()
                         .map(|(us, count)| (Reply::Int(us as i64), Reply::Int(count as i64)));
-                    let fields = Reply::Map(vec![
-                        (Reply::bulk("calls"), Reply::Int(calls as i64)),
-                        (Reply::bulk("histogram_usec"), Reply::Map(bounds.collect())),
+                    let fields = Reply::fields([
+                        ("calls", Reply::Int(calls as i64)),
+                        ("histogram_usec", Reply::Map(bounds.collect())),
                     ]);
                     (Reply::bulk(name), fields)
                 });

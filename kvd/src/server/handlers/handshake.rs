@@ -46,20 +46,17 @@ impl<S: Host> Session<S> {
         let leads = self.shown_status().role == Role::Leader;
         let text = |text: &'static str| Reply::bulk(text);
         let mut fields = vec![
-            (text("server"), text("redis")),
-            (
-                text("version"),
-                text(self.shared.reported_redis().version()),
-            ),
-            (text("proto"), Reply::Int(self.protocol.version())),
-            (text("id"), Reply::Int(self.entry.id as i64)),
-            (text("mode"), text(self.mode())),
+            ("server", text("redis")),
+            ("version", text(self.shared.reported_redis().version())),
+            ("proto", Reply::Int(self.protocol.version())),
+            ("id", Reply::Int(self.entry.id as i64)),
+            ("mode", text(self.mode())),
         ];
         if !self.entry.is_sentinel {
-            fields.push((text("role"), text(if leads { "master" } else { "replica" })));
+            fields.push(("role", text(if leads { "master" } else { "replica" })));
         }
-        fields.push((text("modules"), Reply::Array(Vec::new())));
-        Reply::Map(fields)
+        fields.push(("modules", Reply::Array(Vec::new())));
+        Reply::fields(fields)
     }
 
     /// The first step of RESET, after which no new message comes.

@@ -366,13 +366,13 @@ impl<S: Host> Session<S> {
                 prefixes.extend(tracking.prefixes.iter().cloned().map(Reply::Bulk));
             }
         }
-        Reply::Map(vec![
+        Reply::fields([
             (
-                Reply::bulk("flags"),
+                "flags",
                 Reply::Set(flags.into_iter().map(Reply::bulk).collect()),
             ),
-            (Reply::bulk("redirect"), self.redirection()),
-            (Reply::bulk("prefixes"), Reply::Array(prefixes)),
+            ("redirect", self.redirection()),
+            ("prefixes", Reply::Array(prefixes)),
         ])
     }
 }

@@ -28,11 +28,7 @@ impl<S: Host> Shared<S> {
             ("keys.count", Reply::Int(keys.unwrap_or(0) as i64)),
             ("peak.percentage", Reply::Double(100.0 * share)),
         ];
-        Reply::Map(
-            fields
-                .map(|(name, value)| (Reply::bulk(name), value))
-                .into(),
-        )
+        Reply::fields(fields)
     }
 }
 

@@ -70,7 +70,7 @@ fn consumers(call: &Call<'_>, view: &View<'_>) -> Answer {
     let mut consumers = BoundedArray::new(call);
     for consumer in stream.consumers(group)? {
         let (name, consumer) = consumer?;
-        consumers.add(map([
+        consumers.add(Reply::fields([
             ("name", name.clone().into()),
             (
                 "pending",
@@ -93,7 +93,7 @@ fn groups(call: &Call<'_>, view: &View<'_>) -> Answer {
             ("consumers", number(stream.consumer_count(&name)?)),
             ("pending", number(stream.pending_count(&name, None, ..)?)),
         ];
-        groups.add(map(counts.into_iter().chain(position(
+        groups.add(Reply::fields(counts.into_iter().chain(position(
             &stream,
             &group,
             view.redis(),
@@ -160,7 +160,7 @@ fn stream(call: &Call<'_>, view: &View<'_>) -> Answer {
             fields.push((name, entry.map_or(Reply::Null, Reply::from)));
         }
     }
-    Ok(map(fields))
+    Ok(Reply::fields(fields))
 }
 
 /// The count of XINFO STREAM; `None` without FULL.
@@ -205,7 +205,7 @@ impl Full<'_> {
             fields.extend((released > 0).then(|| ("nacked-count", number(released))));
             fields.push(pending);
             fields.push(("consumers", self.consumers(&name, groups.nested())?));
-            groups.add(map(fields))?;
+            groups.add(Reply::fields(fields))?;
         }
         Ok([("entries", entries), ("groups", groups.finish())])
     }
@@ -219,7 +219,7 @@ impl Full<'_> {
                 ("seen-time", number(consumer.seen_ms)),
                 ("active-time", consumer.active_ms.map_or(NEVER, number)),
             ];
-            array.add(map(fields.into_iter().chain(pending)))?;
+            array.add(Reply::fields(fields.into_iter().chain(pending)))?;
         }
         Ok(array.finish())
     }

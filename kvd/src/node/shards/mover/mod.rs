@@ -17,7 +17,7 @@ use tokio::time::{Instant, timeout};
 
 use self::target::check_room;
 use super::link::RATE_MIN;
-use super::{Outcome, ShardNode, fields, reason, refusal};
+use super::{Outcome, ShardNode, reason, refusal};
 use crate::node::core::Core;
 use crate::routing::Routing;
 
@@ -116,7 +116,7 @@ impl Mover {
                 large.push(Reply::Int(part.first.into()));
             }
             let Some(rest) = SlotRange::new(part.last + 1, range.last) else {
-                return Ok(fields([
+                return Ok(Reply::fields([
                     ("keys", Reply::Int(total.keys as i64)),
                     ("bytes", Reply::Int(total.bytes as i64)),
                     ("large", Reply::Array(large)),
@@ -184,7 +184,7 @@ impl Mover {
                 reason(&error)
             ))
         })?;
-        Ok(fields([
+        Ok(Reply::fields([
             ("first", Reply::Int(range.first.into())),
             ("last", Reply::Int(range.last.into())),
             ("keys", Reply::Int(size.keys as i64)),
