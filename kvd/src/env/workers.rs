@@ -3,6 +3,8 @@
 use std::collections::VecDeque;
 use std::sync::{Arc, Condvar, Mutex};
 
+use tokio::sync::oneshot;
+
 use super::{Wake, Workers};
 
 /// Jobs for one worker, in the order they were submitted.
@@ -92,6 +94,13 @@ impl<J: Send + 'static> Worker<J> {
     pub fn submit(&self, job: J) {
         self.queue.push(job);
         self.wake.wake();
+    }
+
+    /// Queues a job, and waits for what it sends; `None` if the job is dropped before that.
+    pub(crate) async fn ask<T>(&self, job: impl FnOnce(oneshot::Sender<T>) -> J) -> Option<T> {
+        let (done, wait) = oneshot::channel();
+        self.submit(job(done));
+        wait.await.ok()
     }
 
     /// Runs a short job inline if the worker is idle, which saves a wake-up. Otherwise submits it.

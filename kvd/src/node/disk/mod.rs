@@ -238,7 +238,7 @@ impl DiskGuard {
         workers: &dyn Workers,
         on_below: impl Fn() -> F,
     ) {
-        let durable = machine.store().engine().caps().contains(Caps::DURABLE);
+        let durable = machine.has_durable_engine();
         let mut was_below = false;
         loop {
             if !durable {

@@ -4,7 +4,6 @@ use std::io;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
-use kvd_core::storage::Caps;
 use tokio::time::Instant;
 
 use super::Lifecycle;
@@ -192,7 +191,7 @@ impl SnapshotSink for PeerGate {
             return Err(io::Error::other("this node belongs to no cluster"));
         };
         // The engine writes a second copy before the file or the old contents are deleted.
-        let copies = match core.machine.store().engine().caps().contains(Caps::DURABLE) {
+        let copies = match core.machine.has_durable_engine() {
             true => 2,
             false => 1,
         };

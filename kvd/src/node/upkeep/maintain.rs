@@ -5,7 +5,6 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use kvd_core::storage::Caps;
 use openraft::type_config::async_runtime::watch::WatchReceiver as _;
 use tokio::time::{Instant, Interval, MissedTickBehavior, interval, sleep, timeout};
 
@@ -105,13 +104,7 @@ impl Maintenance {
     pub(in crate::node) async fn run(self) {
         let mut every = interval(TICK);
         every.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        let durable_engine = self
-            .core
-            .machine
-            .store()
-            .engine()
-            .caps()
-            .contains(Caps::DURABLE);
+        let durable_engine = self.core.machine.has_durable_engine();
         let log_bytes_max = self.core.settings.max_log_bytes;
         let log_waits =
             durable_engine && !self.core.settings.log_size_is_set && log_bytes_max == LOG_BYTES;

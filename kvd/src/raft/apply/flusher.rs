@@ -192,31 +192,27 @@ impl Flusher {
 
     /// Flushes everything and runs one sweep step; returns whether more is left to sweep.
     pub(super) async fn store_all(&self) -> bool {
-        let (done, wait) = oneshot::channel();
-        self.worker.submit(Job::FlushAll { done });
-        wait.await.unwrap_or(false)
+        let asked = self.worker.ask(|done| Job::FlushAll { done });
+        asked.await.unwrap_or(false)
     }
 
     /// Deletes some garbage; returns whether more is left.
     pub(super) async fn sweep(&self) -> bool {
-        let (done, wait) = oneshot::channel();
-        self.worker.submit(Job::Sweep { done });
-        wait.await.unwrap_or(false)
+        let asked = self.worker.ask(|done| Job::Sweep { done });
+        asked.await.unwrap_or(false)
     }
 
     /// Merges one key range of the deltas if that is due, or with `all` if there is any; returns
     /// whether it did.
     pub(super) async fn merge(&self, all: bool) -> bool {
-        let (done, wait) = oneshot::channel();
-        self.worker.submit(Job::Merge { all, done });
-        wait.await.unwrap_or(false)
+        let asked = self.worker.ask(|done| Job::Merge { all, done });
+        asked.await.unwrap_or(false)
     }
 
     /// Compacts the engine. Changes accumulate in the table meanwhile.
     pub(super) async fn compact(&self) -> io::Result<()> {
-        let (done, wait) = oneshot::channel();
-        self.worker.submit(Job::Compact { done });
-        wait.await.map_err(|_| ended())?
+        let asked = self.worker.ask(|done| Job::Compact { done });
+        asked.await.ok_or_else(ended)?
     }
 
     /// Sets how many changes may be applied between two syncs.
@@ -244,24 +240,21 @@ impl Flusher {
 
     /// Makes the applied state durable.
     pub(super) async fn sync(&self) -> io::Result<Position> {
-        let (done, wait) = oneshot::channel();
-        self.worker.submit(Job::Sync { done });
-        wait.await.map_err(|_| ended())?
+        let asked = self.worker.ask(|done| Job::Sync { done });
+        asked.await.ok_or_else(ended)?
     }
 
     /// Installs a snapshot unless the state, which ends at `own`, is as new; returns whether it
     /// did. Nothing may be applied meanwhile.
     pub(super) async fn install(&self, spool: Spool, own: Option<LogId>) -> io::Result<bool> {
-        let (done, wait) = oneshot::channel();
-        self.worker.submit(Job::Install { spool, own, done });
-        wait.await.map_err(|_| ended())?
+        let asked = self.worker.ask(|done| Job::Install { spool, own, done });
+        asked.await.ok_or_else(ended)?
     }
 
     /// Flushes everything and closes the engine.
     pub(super) async fn close(&self) -> io::Result<()> {
-        let (done, wait) = oneshot::channel();
-        self.worker.submit(Job::Close { done });
-        wait.await.map_err(|_| ended())?
+        let asked = self.worker.ask(|done| Job::Close { done });
+        asked.await.ok_or_else(ended)?
     }
 
     /// Drops the queued jobs.

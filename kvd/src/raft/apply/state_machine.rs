@@ -163,6 +163,11 @@ impl StateMachine {
         &self.inner.store
     }
 
+    /// Whether the engine keeps its contents over a restart. Otherwise snapshot files do.
+    pub(crate) fn has_durable_engine(&self) -> bool {
+        self.inner.store.engine().caps().contains(Caps::DURABLE)
+    }
+
     /// Allows small batches to be applied on Raft's thread, which saves a wake-up.
     pub fn apply_in_place(&self, allowed: bool) {
         self.inner.in_place.store(allowed, Ordering::Relaxed);
@@ -239,7 +244,7 @@ impl StateMachine {
     ///
     /// The engine or the disk failed; the node stops then.
     pub async fn make_durable(&self) -> io::Result<Position> {
-        let position = match self.inner.store.engine().caps().contains(Caps::DURABLE) {
+        let position = match self.has_durable_engine() {
             true => self.inner.flusher.sync().await?,
             false => self.keep_snapshot().await?,
         };
@@ -259,9 +264,8 @@ impl StateMachine {
 
     /// Writes a snapshot file for a volatile engine.
     async fn keep_snapshot(&self) -> io::Result<Position> {
-        let (done, wait) = oneshot::channel();
-        self.inner.snapshots.submit(SnapshotJob::Keep { done });
-        let position = wait.await.map_err(|_| ended())??;
+        let asked = self.inner.snapshots.ask(|done| SnapshotJob::Keep { done });
+        let position = asked.await.ok_or_else(ended)??;
         self.inner.log.set_purge_floor(position.index());
         self.inner.shared.set_durable(position.clone());
         Ok(position)
@@ -305,7 +309,7 @@ impl StateMachine {
 
     /// Returns dead space to the file system. For a volatile engine that means a new snapshot file.
     pub(crate) async fn compact(&self) -> io::Result<()> {
-        match self.inner.store.engine().caps().contains(Caps::DURABLE) {
+        match self.has_durable_engine() {
             true => self.inner.flusher.compact().await,
             false => self.make_durable().await.map(drop),
         }
@@ -346,7 +350,7 @@ impl StateMachine {
     ///
     /// The directory could not be read, a file not be removed, or the log has failed.
     pub async fn retire_spools(&self) -> io::Result<()> {
-        if !self.inner.store.engine().caps().contains(Caps::DURABLE) {
+        if !self.has_durable_engine() {
             return Ok(());
         }
         let log = self.inner.log.stats();
@@ -381,9 +385,8 @@ impl StateMachine {
     /// The engine failed.
     pub async fn close(&self) -> io::Result<()> {
         self.inner.closed.store(true, Ordering::Release);
-        let (done, wait) = oneshot::channel();
-        self.inner.apply.submit(Job::Close { done });
-        wait.await.map_err(|_| ended())?;
+        let asked = self.inner.apply.ask(|done| Job::Close { done });
+        asked.await.ok_or_else(ended)?;
         self.inner.flusher.close().await
     }
 
@@ -448,9 +451,8 @@ fn ended() -> io::Error {
 impl SnapshotSource for StateMachine {
     fn spool(&self) -> BoxFuture<'_, io::Result<(SnapshotMeta, Spool)>> {
         Box::pin(async {
-            let (done, wait) = oneshot::channel();
-            self.inner.snapshots.submit(SnapshotJob::Send { done });
-            wait.await.map_err(|_| ended())?
+            let asked = self.inner.snapshots.ask(|done| SnapshotJob::Send { done });
+            asked.await.ok_or_else(ended)?
         })
     }
 
@@ -501,9 +503,8 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
             tracing::warn!(?own, "ignored a snapshot that is not newer than the state");
             return Ok(());
         }
-        let (done, wait) = oneshot::channel();
-        self.inner.apply.submit(Job::Reload { done });
-        wait.await.map_err(|_| ended())?
+        let asked = self.inner.apply.ask(|done| Job::Reload { done });
+        asked.await.ok_or_else(ended)?
     }
 
     async fn get_current_snapshot(
