@@ -132,7 +132,7 @@ impl PeerPort {
 
     fn is_member(&self, id: NodeId) -> bool {
         let core = self.lifecycle.core();
-        core.is_some_and(|core| core.members().iter().any(|(member, _)| *member == id))
+        core.is_some_and(|core| core.member(id).is_some())
     }
 
     async fn answer_member(

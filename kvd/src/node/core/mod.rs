@@ -4,6 +4,7 @@
 mod status;
 mod transfer;
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -124,6 +125,17 @@ impl Core {
         let raft_state = self.raft_state.borrow_watched();
         let nodes = raft_state.membership_config.nodes();
         nodes.map(|(id, member)| (*id, member.clone())).collect()
+    }
+
+    pub(super) fn member(&self, id: NodeId) -> Option<Member> {
+        let raft_state = self.raft_state.borrow_watched();
+        raft_state.membership_config.get_node(&id).cloned()
+    }
+
+    /// During a change of the voters, both the old and the new ones.
+    pub(super) fn voters(&self) -> BTreeSet<NodeId> {
+        let raft_state = self.raft_state.borrow_watched();
+        raft_state.membership_config.voter_ids().collect()
     }
 
     /// Whether a member votes, and no change of the voters is running.

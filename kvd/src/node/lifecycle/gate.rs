@@ -124,9 +124,7 @@ impl transport::Gate for PeerGate {
     }
 
     fn moved_to(&self, peer: NodeId) -> Option<String> {
-        let core = self.lifecycle.core()?;
-        let mut members = core.members().into_iter();
-        let (_, member) = members.find(|(id, _)| *id == peer)?;
+        let member = self.lifecycle.core()?.member(peer)?;
         Some(self.lifecycle.resources.moved.of(peer, member.raft_addr))
     }
 

@@ -104,14 +104,11 @@ impl Lifecycle {
         self.serve_peers(listener, handler);
         if identity.stage == Stage::Joining && !self.setup.settings.join_through.is_empty() {
             let members = self.setup.settings.join_through.clone();
-            let asking = self.clone().ask_to_join(members);
-            self.setup.scope.spawn_on(&self.setup.io_runtime, asking);
-        } else if identity.stage == Stage::Joining
-            && !self.setup.settings.bootstrap_peers.is_empty()
+            self.spawn_io(self.clone().ask_to_join(members));
+        } else if identity.stage == Stage::Joining && !self.setup.settings.bootstrap_peers.is_empty()
         {
             let members = self.setup.settings.bootstrap_peers.clone();
-            let bootstrap = self.clone().bootstrap_with(members);
-            self.setup.scope.spawn_on(&self.setup.io_runtime, bootstrap);
+            self.spawn_io(self.clone().bootstrap_with(members));
         }
         Ok(())
     }
@@ -128,15 +125,13 @@ impl Lifecycle {
         // leadership must hear from its successor.
         let mut stopped = self.stopped.subscribe();
         // A socket is bound to the runtime that accepted it.
-        self.setup
-            .scope
-            .spawn_on(&self.setup.raft_runtime, async move {
-                let stop = async {
-                    // The node owns the sender, so this cannot fail.
-                    drop(stopped.wait_for(|stopped| *stopped).await);
-                };
-                transport::serve(service, listener, stop).await;
-            });
+        self.spawn(async move {
+            let stop = async {
+                // The node owns the sender, so this cannot fail.
+                drop(stopped.wait_for(|stopped| *stopped).await);
+            };
+            transport::serve(service, listener, stop).await;
+        });
     }
 
     /// Simulates a crash: drops everything without syncing, after the tasks have ended.

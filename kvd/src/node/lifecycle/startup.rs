@@ -57,14 +57,17 @@ impl Running {
 }
 
 impl Lifecycle {
-    fn spawn(&self, future: impl Future<Output = ()> + Send + 'static) -> AbortHandle {
+    pub(super) fn spawn(&self, future: impl Future<Output = ()> + Send + 'static) -> AbortHandle {
         self.setup
             .scope
             .spawn_on(&self.setup.raft_runtime, future)
             .abort_handle()
     }
 
-    fn spawn_io(&self, future: impl Future<Output = ()> + Send + 'static) -> AbortHandle {
+    pub(super) fn spawn_io(
+        &self,
+        future: impl Future<Output = ()> + Send + 'static,
+    ) -> AbortHandle {
         self.setup
             .scope
             .spawn_on(&self.setup.io_runtime, future)

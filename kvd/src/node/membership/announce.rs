@@ -177,10 +177,8 @@ impl Announcer {
         let Some(Response::MemberAddrs(found)) = answer else {
             return;
         };
-        let members = self.core.members();
         for (id, addr) in found {
-            let known = members.iter().find(|(known, _)| *known == id);
-            if let Some((_, member)) = known
+            if let Some(member) = self.core.member(id)
                 && id != self.core.id
                 && member.raft_addr != addr
             {
@@ -192,8 +190,7 @@ impl Announcer {
     /// Updates a member's addresses in the membership, on the leader.
     async fn note_addresses(&self, id: NodeId, raft_addr: &str, client_addr: &str) -> Response {
         let _one = self.membership.exclude_changes().await;
-        let members = self.core.members();
-        let Some((_, member)) = members.into_iter().find(|(known, _)| *known == id) else {
+        let Some(member) = self.core.member(id) else {
             return Response::Refused;
         };
         let mut moved = member.clone();

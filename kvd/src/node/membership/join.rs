@@ -335,8 +335,7 @@ impl Membership {
             )));
         }
         self.can_hold_all(name, raft_addr).await?;
-        let mut members = self.core.members().into_iter();
-        if let Some((_, known)) = members.find(|(known, _)| *known == id)
+        if let Some(known) = self.core.member(id)
             && known.name != name
         {
             return Err(ChangeError::because(format_args!(
@@ -344,7 +343,7 @@ impl Membership {
                 known.name
             )));
         }
-        let is_member = || self.core.members().iter().any(|(known, _)| *known == id);
+        let is_member = || self.core.member(id).is_some();
         if was_member && !is_member() {
             // It may have been added by a later leader.
             self.settled().await?;

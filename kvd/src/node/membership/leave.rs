@@ -4,7 +4,6 @@ use std::collections::BTreeSet;
 
 use kvd_core::crash_point;
 use openraft::ChangeMembers;
-use openraft::type_config::async_runtime::watch::WatchReceiver as _;
 use tokio::time::Instant;
 
 use super::{ChangeError, Membership, NOBODY};
@@ -25,8 +24,7 @@ impl Membership {
             Some((now, _)) if id == NOBODY => now,
             _ => id,
         };
-        let mut members = self.core.members().into_iter();
-        let Some((_, member)) = members.find(|(known, _)| *known == id) else {
+        let Some(member) = self.core.member(id) else {
             if id == NOBODY {
                 *begun = true;
                 self.forget_intent(name).await?;
@@ -34,15 +32,7 @@ impl Membership {
             // The member is already gone, which counts as success.
             return Ok(());
         };
-        let voters: BTreeSet<NodeId> = self
-            .core
-            .raft
-            .server_metrics()
-            .borrow_watched()
-            .membership_config
-            .voter_ids()
-            .collect();
-        if voters == BTreeSet::from([id]) {
+        if self.core.voters() == BTreeSet::from([id]) {
             return Err(ChangeError::because(format_args!(
                 "'{name}' is the last member and cannot leave"
             )));
@@ -79,22 +69,13 @@ impl Membership {
 
     /// Demotes a member, then removes it. Idempotent.
     pub(super) async fn remove_member(&self, id: NodeId) -> Result<(), ChangeError> {
-        let known = |voters_only: bool| {
-            let metrics = self.core.raft.server_metrics();
-            let metrics = metrics.borrow_watched();
-            let membership = &metrics.membership_config;
-            match voters_only {
-                true => membership.voter_ids().any(|voter| voter == id),
-                false => membership.get_node(&id).is_some(),
-            }
-        };
         let one = BTreeSet::from([id]);
-        if known(true) {
+        if self.core.voters().contains(&id) {
             self.change_until_uniform(ChangeMembers::RemoveVoters(one.clone()), false)
                 .await?;
             crash_point!("leave_no_voter");
         }
-        if known(false) {
+        if self.core.member(id).is_some() {
             self.change_until_uniform(ChangeMembers::RemoveNodes(one), false)
                 .await?;
         }

@@ -128,7 +128,7 @@ impl Greeter {
     /// Answers a node's greeting.
     pub(in crate::node) async fn answer(&self, from: NodeId, was_member: bool) -> Response {
         let wall_ms = self.core.env.clock.wall_ms();
-        let unknown = self.core.members().iter().all(|(id, _)| *id != from);
+        let unknown = self.core.member(from).is_none();
         // A newer leader may have added the node. After a read barrier, the applied state includes
         // every acknowledged change.
         if unknown

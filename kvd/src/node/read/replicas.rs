@@ -49,7 +49,7 @@ pub(in crate::node) async fn replicas(
         match holders {
             Some(holders) if late || holders >= wanted => return holders,
             // Acknowledged writes are on a majority, whichever node leads.
-            None if late => return voters(core) as u64 / 2,
+            None if late => return core.voters().len() as u64 / 2,
             Some(_) => {}
             None => sleep(RETRY_AFTER).await,
         }
@@ -80,13 +80,4 @@ pub(in crate::node) async fn replicas_here(
             _ => return Some(holders),
         }
     }
-}
-
-fn voters(core: &Core) -> usize {
-    let metrics = core.raft.server_metrics();
-    metrics
-        .borrow_watched()
-        .membership_config
-        .voter_ids()
-        .count()
 }
