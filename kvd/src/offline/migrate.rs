@@ -5,12 +5,12 @@ use std::path::Path;
 
 use indicatif::ProgressBar;
 use kvd_core::crash_point;
-use kvd_core::keyspace::{Limits, View, snapshot};
+use kvd_core::keyspace::{Limits, snapshot};
 use kvd_core::shards::Label;
-use kvd_core::storage::Store;
+use kvd_core::storage::{ReadView, Store};
 use sha2::{Digest, Sha256};
 
-use super::{Error, StoppedNode, engine_failed, fits, read_log, verify};
+use super::{Error, StoppedNode, fits, read_log, verify};
 use crate::data_dir::{DataDir, DataDirError};
 use crate::node::OpenEngine;
 use crate::progress;
@@ -141,28 +141,17 @@ fn fill(
     }
     let read = source.read().map_err(io::Error::other)?;
     let mark = read.mark().clone();
-    let (receiver, sender) = io::pipe()?;
-    let sum = std::thread::scope(|scope| {
-        let sent = scope.spawn(move || {
-            let mut out = Summed::over(bar.wrap_write(sender));
-            snapshot::write(&read, &read.mark().clone(), &mut out).map(|_| out.sum())
-        });
-        let replaced = snapshot::Entries::open(receiver)
-            .map_err(|error| Error::Refused(error.to_string()))
-            .and_then(|mut feed| {
-                let replaced = state.store.replace(&mut feed, &mark);
-                replaced.map_err(Error::Engine)
-            });
-        // The read end is closed by now, so the sender cannot block.
-        let sent = sent.join().expect("it does not panic");
-        match (sent, replaced) {
-            // A broken pipe is only a consequence of the target's error.
-            (Err(snapshot::StreamError::Io(_)), Err(replaced)) => Err(replaced),
-            (Err(sent), _) => Err(Error::Refused(format!("contents: {sent}"))),
-            (Ok(_), Err(replaced)) => Err(replaced),
-            (Ok(sum), Ok(())) => Ok(sum),
-        }
+    let (sent, replaced) = piped(read, bar, |pipe| {
+        let feed = snapshot::Entries::open(pipe);
+        let mut feed = feed.map_err(|error| Error::Refused(error.to_string()))?;
+        state.store.replace(&mut feed, &mark).map_err(Error::Engine)
     })?;
+    let sum = match (sent, replaced) {
+        // A broken pipe is only a consequence of the target's error.
+        (Ok(_) | Err(snapshot::StreamError::Io(_)), Err(replaced)) => return Err(replaced),
+        (Err(sent), _) => return Err(Error::Refused(format!("contents: {sent}"))),
+        (Ok(sum), Ok(())) => sum,
+    };
     state.executor.reload().map_err(io::Error::other)?;
     state.make_durable()?;
     let ahead = state.position().log_id > log.state.last.max(log.state.purged);
@@ -204,11 +193,6 @@ fn check(
         return Err(differs("contents are"));
     }
     let position = state.position();
-    let view = state.store.read().map_err(io::Error::other)?;
-    let digest = View::new(&view, position.time_ms, position.time_ms)
-        .and_then(|view| view.digest())
-        .map_err(engine_failed)?;
-    drop(view);
     let migrated = Migrated {
         name: dir.identity().name.clone(),
         applied: position.index(),
@@ -218,29 +202,37 @@ fn check(
             .max(log.state.purged)
             .map_or(0, |id| id.index),
         keys,
-        digest: kvd_core::hex::text(&digest),
+        digest: state.digest()?,
     };
     state.close()?;
     Ok(migrated)
 }
 
-/// A writer that hashes the bytes it forwards.
-pub(super) struct Summed<W> {
-    out: W,
-    sum: Sha256,
+/// Streams a view as a snapshot to `receive`. Returns the stream's checksum, and the receiver's result.
+pub(super) fn piped<T>(
+    read: ReadView,
+    bar: &ProgressBar,
+    receive: impl FnOnce(io::PipeReader) -> T,
+) -> io::Result<(Result<[u8; 32], snapshot::StreamError>, T)> {
+    let (receiver, sender) = io::pipe()?;
+    Ok(std::thread::scope(|scope| {
+        let sent = scope.spawn(move || {
+            let mut out = Summed {
+                out: bar.wrap_write(sender),
+                sum: Sha256::new(),
+            };
+            snapshot::write(&read, read.mark(), &mut out).map(|_| out.sum.finalize().into())
+        });
+        // This closes the read end, so the sender cannot block.
+        let received = receive(receiver);
+        (sent.join().expect("it does not panic"), received)
+    }))
 }
 
-impl<W> Summed<W> {
-    pub(super) fn over(out: W) -> Self {
-        Summed {
-            out,
-            sum: Sha256::new(),
-        }
-    }
-
-    pub(super) fn sum(self) -> [u8; 32] {
-        self.sum.finalize().into()
-    }
+/// A writer that hashes the bytes it forwards.
+struct Summed<W> {
+    out: W,
+    sum: Sha256,
 }
 
 impl<W: io::Write> io::Write for Summed<W> {

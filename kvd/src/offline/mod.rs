@@ -167,6 +167,13 @@ impl StoppedNode {
         self.executor.position()
     }
 
+    /// Equal to `DEBUG DIGEST` at the same applied index.
+    fn digest(&self) -> Result<String, Error> {
+        let (read, time_ms) = (self.store.read()?, self.position().time_ms);
+        let digest = View::new(&read, time_ms, time_ms).and_then(|view| view.digest());
+        Ok(kvd_core::hex::text(&digest.map_err(engine_failed)?))
+    }
+
     /// The shard that the applied entries make it.
     fn label(&self) -> Result<Option<Label>, Error> {
         let read = self.store.read()?;

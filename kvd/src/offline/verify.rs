@@ -4,12 +4,12 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use indicatif::ProgressBar;
-use kvd_core::keyspace::{self, View};
+use kvd_core::keyspace;
 use kvd_core::shards::Label;
 use kvd_core::storage::Store;
 
-use super::migrate::Summed;
-use super::{Error, StoppedNode, engine_failed, fits, log_damaged, read_log, scan_of};
+use super::migrate::piped;
+use super::{Error, StoppedNode, fits, log_damaged, read_log, scan_of};
 use crate::data_dir::DataDir;
 use crate::node::OpenEngine;
 use crate::raft::log::{End, Scan};
@@ -63,16 +63,11 @@ pub fn verify_data(path: &Path, open_engine: &OpenEngine) -> Result<DataReport, 
     }
     fits(&dir, &mut log, &state)?;
     let position = state.position();
-    let read = state.store.read()?;
-    let digest = View::new(&read, position.time_ms, position.time_ms)
-        .and_then(|view| view.digest())
-        .map_err(engine_failed)?;
-    drop(read);
     let report = DataReport {
         backend: format!("{} {}", engine.name(), engine.version()),
         applied: position.index(),
         keys,
-        digest: kvd_core::hex::text(&digest),
+        digest: state.digest()?,
         snapshots,
         log,
     };
@@ -84,21 +79,10 @@ pub fn verify_data(path: &Path, open_engine: &OpenEngine) -> Result<DataReport, 
 /// count and the stream's checksum, which depends only on the contents and position, not on the
 /// engine.
 pub(super) fn verify_contents(store: &Store, bar: &ProgressBar) -> Result<(u64, [u8; 32]), Error> {
-    let (mut receiver, sender) = io::pipe()?;
     let read = store.read().map_err(io::Error::other)?;
-    std::thread::scope(|scope| {
-        let sent = scope.spawn(move || {
-            let mut out = Summed::over(bar.wrap_write(sender));
-            keyspace::snapshot::write(&read, &read.mark().clone(), &mut out).map(|_| out.sum())
-        });
-        let verified = keyspace::snapshot::verify(&mut receiver);
-        // Unblock the sender if verification stopped early.
-        drop(receiver);
-        let sent = sent.join().expect("it does not panic");
-        let refused = |error| Error::Refused(format!("contents: {error}"));
-        let header = verified.map_err(refused)?;
-        Ok((header.keys, sent.map_err(refused)?))
-    })
+    let (sent, verified) = piped(read, bar, |mut pipe| keyspace::snapshot::verify(&mut pipe))?;
+    let refused = |error| Error::Refused(format!("contents: {error}"));
+    Ok((verified.map_err(refused)?.keys, sent.map_err(refused)?))
 }
 
 /// A snapshot that was saved.
