@@ -69,6 +69,14 @@ pub enum OpenError {
 }
 
 impl OpenError {
+    /// Adds the log's directory to an I/O error.
+    pub(super) fn io(dir: &Path) -> impl Fn(io::Error) -> Self + Copy {
+        move |source| OpenError::Io {
+            dir: dir.to_owned(),
+            source,
+        }
+    }
+
     /// Classifies an error from reading the log in `dir`.
     pub(crate) fn of(dir: &Path, error: io::Error) -> Self {
         let dir = dir.to_owned();
@@ -113,10 +121,7 @@ pub(super) fn check(dir: &Path, identity: Identity) -> Result<(), OpenError> {
             let format = Format::of(identity);
             let mut text = serde_json::to_vec_pretty(&format).expect("plain data serialises");
             text.push(b'\n');
-            replace_file(&dir.join(FORMAT), &text).map_err(|source| OpenError::Io {
-                dir: dir.to_owned(),
-                source,
-            })
+            replace_file(&dir.join(FORMAT), &text).map_err(OpenError::io(dir))
         }
         Found::Unreadable(reason) => Err(OpenError::Foreign {
             dir: dir.to_owned(),
@@ -127,10 +132,7 @@ pub(super) fn check(dir: &Path, identity: Identity) -> Result<(), OpenError> {
 
 /// Reads the `FORMAT` file, and refuses another node's log or an unknown format.
 pub(super) fn read(dir: &Path, identity: Identity) -> Result<Found, OpenError> {
-    let io_error = |source| OpenError::Io {
-        dir: dir.to_owned(),
-        source,
-    };
+    let io_error = OpenError::io(dir);
     let foreign = |reason: String| OpenError::Foreign {
         dir: dir.to_owned(),
         reason,

@@ -37,10 +37,7 @@ pub fn rebuild(
     identity: Identity,
     contents: Contents<'_>,
 ) -> Result<Option<PathBuf>, OpenError> {
-    let io_error = |source| OpenError::Io {
-        dir: dir.to_owned(),
-        source,
-    };
+    let io_error = OpenError::io(dir);
     let new = dir.with_extension("new");
     remove(&new).map_err(io_error)?;
     fs::create_dir(&new).map_err(io_error)?;

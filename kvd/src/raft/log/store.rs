@@ -133,10 +133,7 @@ impl LogStore {
     pub fn open(dir: &Path, identity: Identity, on_fatal: OnFatal) -> Result<Self, OpenError> {
         format::check(dir, identity)?;
         let chunks = dir.join(CHUNKS);
-        let io_error = |source| OpenError::Io {
-            dir: dir.to_owned(),
-            source,
-        };
+        let io_error = OpenError::io(dir);
         std::fs::create_dir_all(&chunks).map_err(io_error)?;
         // A synced record is worth nothing in a folder whose own name a power loss takes away.
         sync_dir(dir).map_err(io_error)?;

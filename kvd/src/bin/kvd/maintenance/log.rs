@@ -6,9 +6,9 @@ use kvd::config::{EngineFlags, LogCommand};
 use kvd::data_dir::KeepOwner;
 use kvd::exit;
 use kvd::offline;
-use kvd::raft::LogId;
 use kvd::raft::entry;
 use kvd::raft::log::{Change, End, Record, Scan};
+use kvd::raft::{LogId, Vote};
 
 use super::{engine_of, failed};
 use crate::Failed;
@@ -135,15 +135,14 @@ pub(super) fn summary(scan: &Scan) {
     say!("last        {}", id(scan.state.last));
     say!("committed   {}", id(scan.state.committed));
     say!("purged      {}", id(scan.state.purged));
-    match scan.state.vote {
-        Some(vote) => say!(
-            "vote        term {} for {:016x}{}",
-            vote.leader_id.term,
-            vote.leader_id.voted_for,
-            if vote.committed { ", elected" } else { "" }
-        ),
-        None => say!("vote        none"),
-    }
+    let vote = scan.state.vote.as_ref().map(vote_text);
+    say!("vote        {}", vote.as_deref().unwrap_or("none"));
+}
+
+fn vote_text(vote: &Vote) -> String {
+    let (term, node) = (vote.leader_id.term, vote.leader_id.voted_for);
+    let elected = if vote.committed { ", elected" } else { "" };
+    format!("term {term} for {node:016x}{elected}")
 }
 
 /// Turns a torn or damaged log into a failure with its exit code.
@@ -222,12 +221,7 @@ fn commands(change: &Change) -> Vec<(String, usize)> {
 
 fn describe(change: &Change) -> String {
     match change {
-        Change::Vote(vote) => format!(
-            "vote      term {} for {:016x}{}",
-            vote.leader_id.term,
-            vote.leader_id.voted_for,
-            if vote.committed { ", elected" } else { "" }
-        ),
+        Change::Vote(vote) => format!("vote      {}", vote_text(vote)),
         Change::Append(id, _) => {
             let commands = commands(change)
                 .into_iter()

@@ -43,16 +43,7 @@ async fn files(entries: u64) -> tempfile::TempDir {
     let mut log = open(dir.path()).unwrap();
     fill(&mut log, entries).await;
     let copy = tempfile::tempdir().unwrap();
-    std::fs::create_dir(copy.path().join(CHUNKS)).unwrap();
-    for folder in ["", CHUNKS] {
-        for file in std::fs::read_dir(dir.path().join(folder)).unwrap() {
-            let file = file.unwrap().path();
-            if file.is_file() {
-                let name = file.file_name().unwrap();
-                std::fs::copy(&file, copy.path().join(folder).join(name)).unwrap();
-            }
-        }
-    }
+    super::super::copy(dir.path(), copy.path()).unwrap();
     copy
 }
 
