@@ -105,7 +105,8 @@ impl Lifecycle {
         if identity.stage == Stage::Joining && !self.setup.settings.join_through.is_empty() {
             let members = self.setup.settings.join_through.clone();
             self.spawn_io(self.clone().ask_to_join(members));
-        } else if identity.stage == Stage::Joining && !self.setup.settings.bootstrap_peers.is_empty()
+        } else if identity.stage == Stage::Joining
+            && !self.setup.settings.bootstrap_peers.is_empty()
         {
             let members = self.setup.settings.bootstrap_peers.clone();
             self.spawn_io(self.clone().bootstrap_with(members));
