@@ -253,7 +253,13 @@ pub fn stop_process(child: &Child) {
 /// INFO is not answered with text.
 pub fn info_of(addr: &str, field: &str) -> Option<String> {
     let mut client = Client::connect(addr).ok()?;
-    let text = match client.try_call(&["INFO", "everything"]).ok()? {
+    // Most waits poll these fields, and all sections take many times as long to render.
+    let section = if field.starts_with("raft_") {
+        "raft"
+    } else {
+        "everything"
+    };
+    let text = match client.try_call(&["INFO", section]).ok()? {
         Reply::Bulk(text) | Reply::Verbatim { text, .. } => text,
         other => panic!("INFO answered {other:?}"),
     };
