@@ -2,7 +2,6 @@
 
 use crate::command::args::{error, is_word, syntax_error};
 use crate::command::replicated::acl::Categories;
-use crate::command::reply::map;
 use crate::command::session::Answer;
 use crate::command::session::effect::ok;
 use crate::command::table::columns::MovableKeys;
@@ -166,7 +165,7 @@ fn key_specs(spec: &Spec) -> Reply {
         .into_iter()
         .enumerate()
         .map(|(nth, (begin, find))| {
-            map([
+            Reply::fields([
                 ("flags", flags[nth.min(1)].reply()),
                 ("begin_search", begin),
                 ("find_keys", find),
@@ -229,7 +228,7 @@ fn range(last: i64, step: i64, limit: i64) -> Reply {
 }
 
 fn search<const N: usize>(kind: &str, spec: [(&'static str, Reply); N]) -> Reply {
-    map([("type", bulk(kind)), ("spec", map(spec))])
+    Reply::fields([("type", bulk(kind)), ("spec", Reply::fields(spec))])
 }
 
 fn docs(args: &[&[u8]]) -> Answer {

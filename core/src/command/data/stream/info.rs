@@ -3,7 +3,6 @@
 use super::{Answer, list, number, open_existing, require_group};
 use crate::command::args::{integer, is_word, wrong_subcommand};
 use crate::command::reply::bounded_array::BoundedArray;
-use crate::command::reply::map;
 use crate::command::table::columns::Family;
 use crate::command::table::container;
 use crate::command::table::flag_sets::COSTLY;

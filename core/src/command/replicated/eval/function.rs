@@ -5,7 +5,6 @@ use super::{
     on_any_node, on_leader, parse_name,
 };
 use crate::command::args::{error, is_flush_mode, is_word, printable, wrong_subcommand};
-use crate::command::reply::map;
 use crate::command::table::container::help;
 use crate::command::table::flag_sets::{COSTLY, GROWS, NOSCRIPT};
 use crate::command::{Action, Answer, Call, Flags, Group, Spec};
@@ -193,14 +192,14 @@ fn list(call: &Call<'_>, view: &View<'_>) -> Answer {
         if with_code {
             fields.push(("library_code", library_code(view, &library.name)?.into()));
         }
-        listed.push(map(fields));
+        listed.push(Reply::fields(fields));
     }
     Ok(Reply::Array(listed))
 }
 
 fn describe(function: FunctionInfo) -> Reply {
     let flags = function.flags.names().map(Reply::simple);
-    map([
+    Reply::fields([
         ("name", Reply::bulk(function.name)),
         ("description", function.description.into()),
         ("flags", Reply::Set(flags.collect())),

@@ -23,7 +23,6 @@ pub use self::fuzz::fuzz_rdb;
 use self::session::Session;
 use super::eval;
 use crate::command::args::{count, is_word, owned, syntax_error};
-use crate::command::reply::map;
 use crate::command::table::container::{self, help};
 use crate::command::table::flag_sets::{COSTLY, GROWS, NOSCRIPT};
 use crate::command::{Answer, Call, Failure, Flags, Group, Spec};
@@ -294,5 +293,5 @@ fn status(_: &Call<'_>, view: &View<'_>) -> Answer {
         ("cutover", Reply::Int(session.wants_cutover.into())),
         ("vacant", Reply::Int(is_vacant.into())),
     ];
-    Ok(map(fields))
+    Ok(Reply::fields(fields))
 }
