@@ -364,7 +364,7 @@ fn without_hashes_only_the_moments_after_a_visible_fork_are_refused() {
     assert_eq!(Vec::from_iter(ranges.iter().map(|it| it.to.index)), [6]);
     assert!(world.states.contains(&world.restore(None, at(6)).unwrap()));
     for moment in [at(7), Moment::Latest, Moment::Time(world.now_ms - 3000)] {
-        world.refuses(None, moment, "part after entry 6 at");
+        world.refuses(None, moment, "diverge after entry 6 at");
     }
 
     original.level = HISTORY_LEVEL;

@@ -40,8 +40,8 @@ pub(super) struct FakeState {
     pub(super) index: u64,
     pub(super) groups: Vec<usize>,
     pub(super) refusal: Option<Reply>,
-    /// The only replies and the indexes of the next proposals, which are not executed.
-    pub(super) answers: VecDeque<(Reply, u64)>,
+    /// The only replies or the errors of the next proposals, which are not executed.
+    pub(super) answers: VecDeque<Result<Reply, Reply>>,
     pub(super) elsewhere: Option<Member>,
     pub(super) leaderless: bool,
     /// Commands that grow the data are refused.
@@ -79,25 +79,21 @@ impl Fake {
         self.0.state.lock().unwrap()
     }
 
-    /// Answers in the form that a leader sends.
     async fn write(&self, group: Group) -> Result<Written, Reply> {
         let mut state = self.state();
         if let Some(refusal) = &state.refusal {
             return Err(refusal.clone());
         }
-        if let Some((reply, index)) = state.answers.pop_front() {
-            let replies = vec![reply];
-            return Ok(Written { replies, index });
+        if let Some(reply) = state.answers.pop_front() {
+            let replies = vec![reply?];
+            return Ok(Written { replies, index: 1 });
         }
         let (mut args, mut commands, mut grows) = (Vec::new(), group.commands(), false);
         while commands.next_into(&mut args).unwrap() {
             grows |= args[0].eq_ignore_ascii_case(b"set");
         }
         if state.full && grows {
-            return Ok(Written {
-                replies: vec![crate::outcome::disk_full(); group.len()],
-                index: 0,
-            });
+            return Err(crate::outcome::disk_full());
         }
         state.index += 1;
         state.groups.push(group.len());

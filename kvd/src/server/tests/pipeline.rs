@@ -133,8 +133,8 @@ async fn a_client_that_never_reads_is_closed() {
 async fn a_write_is_proposed_again_after_a_move_or_a_change_of_its_user() {
     let world = World::new();
     let mut client = world.client();
-    let misplaced = (kvd_core::command::slots::misplaced(), 1);
-    let user_changed = (crate::outcome::user_changed(), 0);
+    let misplaced = Ok(kvd_core::command::slots::misplaced());
+    let user_changed = Err(crate::outcome::user_changed());
     for (requests, replies) in [
         ("INCR a\r\n", ":1\r\n"),
         (
