@@ -61,13 +61,17 @@ impl<S: Service> Host for Adapter<S> {
     }
 
     fn propose(&self, group: Group) -> impl Future<Output = Proposed> + Send {
-        Proposed::of(group, move |group| async move { match self.0.propose(group, None).await {
-            // The released form of a batch that is kept out of the log.
-            Ok(mut written) if written.index == 0 && written.replies.iter().all(Reply::is_error) => {
-                written.replies.pop().map_or(Ok(written), Err)
+        Proposed::of(group, move |group| async move {
+            match self.0.propose(group, None).await {
+                // The released form of a batch that is kept out of the log.
+                Ok(mut written)
+                    if written.index == 0 && written.replies.iter().all(Reply::is_error) =>
+                {
+                    written.replies.pop().map_or(Ok(written), Err)
+                }
+                written => written,
             }
-            written => written,
-        }})
+        })
     }
 
     async fn ensure(&self, condition: Condition) -> Result<(), Reply> {
