@@ -226,7 +226,12 @@ fn without_the_unseen(calls: &[Call]) -> Vec<Call> {
         return calls.to_vec();
     }
     let replies = calls.iter().filter_map(|call| call.ended.as_ref());
-    let seen: HashSet<&String> = replies.filter_map(|(_, reply)| reply.as_ref()).collect();
+    let mut seen: HashSet<&String> = replies.filter_map(|(_, reply)| reply.as_ref()).collect();
+    // The read of a compare-and-set is not a call of its own.
+    seen.extend(calls.iter().filter_map(|call| match &call.op {
+        Op::Replace(old, _) => old.as_ref(),
+        _ => None,
+    }));
     let counts = |call: &&Call| match &call.op {
         Op::Set(value) | Op::Swap(value) | Op::Replace(_, value) => {
             call.ended.is_some() || seen.contains(value)
@@ -465,6 +470,8 @@ mod tests {
             vec![set("a", 1, 10), set("b", 2, 9), get(Some("b"), 11, 12)],
             // Reads concurrent with a write may first miss it and then see it.
             vec![set("a", 1, 20), get(None, 2, 3), get(Some("a"), 4, 5)],
+            // Only a compare-and-set has read an unknown write.
+            vec![unknown(Op::Set("a".to_owned()), 1), replace("a", "b", 2, 3)],
             // An unknown write may happen late, or never.
             vec![
                 unknown(Op::Set("a".to_owned()), 1),
