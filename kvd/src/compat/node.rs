@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use super::settings::{Settings, Subset as _, Tuning};
+use super::settings::{Settings, Subset as _, Tuning, released};
 use crate::config::Values;
 use crate::data_dir::DataDir;
 use crate::env::{Env, Listener, NodeScope};
@@ -71,7 +71,7 @@ impl Node {
 
     /// The tuning that the node was started with.
     pub fn tuning(&self) -> &Tuning {
-        let (released, settings) = self.released_settings();
-        &released.get(settings).1
+        let (place, settings) = self.released_settings();
+        &released(place, settings).1
     }
 }

@@ -1,12 +1,11 @@
 //! The released structs of settings. Each is a subset of the settings table, under its own names.
 
 use std::path::PathBuf;
-use std::sync::OnceLock;
 use std::time::Duration;
 
 use crate::config::{
     ArchiveSettings, ConfigLimits, DebugCommand, LogLevel, MemoryPlan, NodeConfig, ReadLevel,
-    RedirectMode, Values,
+    RedirectMode, Released, Values,
 };
 use crate::push::Events;
 
@@ -223,25 +222,18 @@ impl Default for ServerSettings {
     }
 }
 
-/// The structs that released methods return by reference, built on first use.
-#[derive(Debug, Clone, Default)]
-pub(crate) struct Released(OnceLock<Box<(Config, Tuning)>>);
-
-impl Released {
-    pub(super) fn get(&self, values: &Values) -> &(Config, Tuning) {
-        let build = || Box::new((Config::of(values), Tuning::of(values)));
-        self.0.get_or_init(build)
-    }
+pub(super) fn released<'a>(place: &'a Released, values: &Values) -> &'a (Config, Tuning) {
+    place.get_or_init(|| Box::new((Config::of(values), Tuning::of(values))))
 }
 
 impl NodeConfig {
     /// Addresses, storage, identity and client policy.
     pub fn config(&self) -> &Config {
-        &self.released.get(&self.values).0
+        &released(&self.released, &self.values).0
     }
 
     /// Timeouts, bootstrap and upgrade policy, and connection limits.
     pub fn tuning(&self) -> &Tuning {
-        &self.released.get(&self.values).1
+        &released(&self.released, &self.values).1
     }
 }

@@ -4,8 +4,7 @@ use kvd_core::storage::Budget;
 use kvd_plugin_api::host::OptionInfo;
 use kvd_plugin_api::{OptionKind, OptionSpec, Options};
 
-use super::NodeConfig;
-use crate::compat::settings::Released;
+use super::{NodeConfig, Released};
 use crate::env::MemoryLimits;
 
 /// The default budget is the lower of these parts of the machine and of the cgroup's limit. The

@@ -106,6 +106,9 @@ pub const LOG_BYTES: u64 = 64 << 20;
 pub(crate) const HEARTBEAT: Duration = Duration::from_millis(75);
 pub(crate) const ELECTION_TIMEOUT: Duration = Duration::from_millis(250);
 
+/// Where `compat` keeps the structs that released methods return by reference.
+pub(crate) type Released = std::sync::OnceLock<Box<(Config, Tuning)>>;
+
 /// An invalid setting, described in one line.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]

@@ -10,9 +10,8 @@ use super::sources::Merged;
 use super::text_file::read_password;
 use super::{
     ConfigError, ConfigLimits, ELECTION_TIMEOUT, HEARTBEAT, LogFormat, RaftTls, RedisFiles,
-    Sources, Values, engine_option, is_loopback, members, reachable, tls, users,
+    Released, Sources, Values, engine_option, is_loopback, members, reachable, tls, users,
 };
-use crate::compat::settings::Released;
 
 /// All settings of a node and its server.
 #[derive(Debug, Clone)]

@@ -52,9 +52,8 @@ pub use self::types::{
 use self::upkeep::budgets::Budgets;
 use crate::access::Access;
 pub use crate::compat::node::Parts;
-use crate::compat::settings::Released;
 pub use crate::compat::settings::Settings;
-use crate::config::Values;
+use crate::config::{Released, Values};
 use crate::env::Watched as _;
 use crate::metrics::Metrics;
 use crate::metrics::shards::ShardsStatus;

@@ -7,8 +7,7 @@ use std::time::Duration;
 
 use kvd_core::storage::{self, Engine};
 
-use crate::compat::settings::Released;
-use crate::config::{self, ELECTION_TIMEOUT, Values};
+use crate::config::{self, ELECTION_TIMEOUT, Released, Values};
 use crate::data_dir::{Addresses, DataDir, Identity};
 use crate::env::{Env, NodeScope};
 use crate::metrics::Metrics;
