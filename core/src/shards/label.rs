@@ -20,6 +20,8 @@ const RANGES_SHOWN: usize = 8;
 /// A shard at the moment of a copy.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Label {
+    /// Identifies its set of shards. An RDB file does not have it.
+    pub set: u128,
     pub name: String,
     /// The slots whose keys the copy shows.
     pub slots: Vec<SlotRange>,
@@ -33,6 +35,7 @@ impl Label {
         Ok(ShardState::read(view)?.filter(is_shard).map(|state| {
             let own = state.own();
             Label {
+                set: state.map.id,
                 name: own.name.clone(),
                 slots: state.map.ranges_of(own.id, false),
                 lost: state.map.ranges_of(own.id, true),

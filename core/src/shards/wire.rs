@@ -234,6 +234,7 @@ wire_enum!(Request {
     7 => Replace(replacement),
     8 => Claim(range),
     9 => Reserve(token, time_ms),
+    10 => Pause(token, time_ms),
 });
 wire_struct!(Addition {
     raft_addr,

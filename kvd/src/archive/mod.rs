@@ -18,13 +18,15 @@ mod tests;
 mod timeline;
 mod trace;
 
+use std::collections::BTreeMap;
 use std::io;
+use std::sync::Arc;
 
 pub(crate) use self::claim::{Claim, Judge};
 pub use self::conflict::Conflict;
 pub(crate) use self::folder::{Folder, Listing};
 pub use self::fork::Fork;
-pub use self::moment::{Moment, Point, Target};
+pub use self::moment::{Moment, Point, Reach, Target};
 pub use self::plan::Plan;
 pub(crate) use self::source::{PIECE_BYTES, Source};
 pub(crate) use self::store::Store;
@@ -46,7 +48,7 @@ pub enum Error {
 
 /// An archive that is open for reading.
 pub struct Archive {
-    pub(crate) store: Store,
+    pub(crate) store: Arc<Store>,
     /// The one that ends last comes last.
     pub timelines: Vec<Timeline>,
 }
@@ -81,6 +83,7 @@ impl Archive {
                 false => format!("{location} has no timeline {}", wanted.escape_debug()),
             }));
         }
+        let store = Arc::new(store);
         Ok(Archive { store, timelines })
     }
 
@@ -95,6 +98,29 @@ impl Archive {
             ))),
             false => Ok(self),
         }
+    }
+
+    /// Whether the timelines belong to more than one shard.
+    pub fn has_several_shards(&self) -> bool {
+        let mut names = self.timelines.iter().filter_map(|it| it.shard.as_ref());
+        (names.next()).is_some_and(|first| names.any(|it| it != first))
+    }
+
+    /// The timelines of each shard, by its name. Those of other clusters are left out.
+    pub fn into_shards(self) -> BTreeMap<String, Archive> {
+        let mut shards = BTreeMap::new();
+        for timeline in self.timelines {
+            let Some(name) = timeline.shard.clone() else {
+                continue;
+            };
+            let empty = || Archive {
+                store: self.store.clone(),
+                timelines: Vec::new(),
+            };
+            let shard = shards.entry(name).or_insert_with(empty);
+            shard.timelines.push(timeline);
+        }
+        shards
     }
 
     fn describe_timelines(&self) -> String {

@@ -32,6 +32,16 @@ pub enum Moment {
     Exact(Target),
 }
 
+/// How the timelines of an archive lie to a time.
+pub enum Reach {
+    /// All begin later.
+    Later,
+    /// One goes on until then.
+    Within,
+    /// The latest of those that have begun ends earlier. Its cluster may have been idle since.
+    Ended { timeline: u128, end: Point },
+}
+
 /// The state after an entry, or after some of its batches.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Target {
@@ -119,14 +129,23 @@ impl Timeline {
 }
 
 impl Archive {
+    pub fn reach(&self, time_ms: u64) -> Reach {
+        let runs = self.timelines.iter().flat_map(Timeline::runs);
+        let begun = runs.filter(|run| run.from.time_ms <= time_ms);
+        match begun.max_by_key(|run| run.to.time_ms) {
+            None => Reach::Later,
+            Some(run) if run.to.time_ms >= time_ms => Reach::Within,
+            Some(run) => Reach::Ended {
+                timeline: run.timeline.id,
+                end: run.to,
+            },
+        }
+    }
+
     /// Finds the only timeline and entry that a moment can mean.
     pub(super) fn locate(&self, moment: Moment) -> Result<(&Timeline, Target), Error> {
         // The timeline of an idle shard ends early, and another shard's must not stand in for it.
-        let mut shards = self.timelines.iter().filter_map(|it| it.shard.as_ref());
-        if shards
-            .next()
-            .is_some_and(|first| shards.any(|it| it != first))
-        {
+        if self.has_several_shards() {
             return Err(Error::Unreachable(format!(
                 "the archive holds several shards; choose one with --shard or --timeline: {}",
                 self.describe_timelines()

@@ -166,6 +166,18 @@ impl Archive {
         self.plan_from(timeline, newest_base, target, bars)
     }
 
+    /// The same for an entry of one of the timelines.
+    pub fn plan_in(&self, timeline: u128, index: u64, bars: Bars) -> Result<Plan, Error> {
+        let found = self.timelines.iter().find(|it| it.id == timeline);
+        let missing = || Error::Unreachable(format!("there is no timeline {timeline:032x}"));
+        self.plan_from(
+            found.ok_or_else(missing)?,
+            index,
+            Target::after(index),
+            bars,
+        )
+    }
+
     /// The same with a base that is not after entry `newest_base`.
     pub(crate) fn plan_from(
         &self,

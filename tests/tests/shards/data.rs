@@ -1,5 +1,6 @@
 //! The data tools on a cluster with shards.
 
+mod all_shards;
 mod backups;
 mod export;
 mod import;

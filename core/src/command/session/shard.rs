@@ -7,7 +7,7 @@ use crate::command::table::container::{self, help};
 use crate::command::table::flag_sets::{ALWAYS, NOSCRIPT};
 use crate::command::{Action, Effect, Flags, Group, Spec};
 use crate::keyspace::SlotRange;
-use crate::level::SHARDS_LEVEL;
+use crate::level::{HISTORY_LEVEL, SHARDS_LEVEL};
 use crate::resp::{Reply, number};
 
 const SINCE: &str = "kvd 0.3.0";
@@ -17,6 +17,9 @@ const NAME_BYTES_MAX: usize = 64;
 
 /// The longest reservation, so that a mistaken one does not block moves for long.
 const RESERVATION_MS_MAX: u64 = 60_000;
+
+/// The reply to a move during a SHARD PAUSE.
+pub const PAUSED: &str = "TRYAGAIN moves are paused for a backup of all shards";
 
 pub(crate) const ROWS: &[Spec] = &[container::row("shard", SUBCOMMANDS).docs(
     Group::Cluster,
@@ -52,6 +55,15 @@ const SUBCOMMANDS: &[Spec] = &[
         "Moves the first slots of a range, as many as take about 100 ms, to another shard",
     )
     .complexity("O(N) with N bytes in the moved slots"),
+    Spec::node("shard|pause", 4, |args| parsed(lease(args, Request::Pause)))
+        .flags(CHANGE)
+        .level(HISTORY_LEVEL)
+        .docs(
+            Group::Cluster,
+            "kvd 0.4.0",
+            "token milliseconds",
+            "Waits for this shard's move, and begins no other for a while; 0 ends the pause",
+        ),
     row(
         ("shard|remove", 3, |args| {
             parsed(name(args[2]).map(Request::Remove))
@@ -65,7 +77,9 @@ const SUBCOMMANDS: &[Spec] = &[
         "Makes this restored or fenced cluster take the place of a stopped shard",
     ),
     row(
-        ("shard|reserve", 4, |args| parsed(reserve(args))),
+        ("shard|reserve", 4, |args| {
+            parsed(lease(args, Request::Reserve))
+        }),
         "token milliseconds",
         "Refuses moves without this token for a while; 0 ends the reservation",
     ),
@@ -141,6 +155,8 @@ pub enum Request {
     Claim(SlotRange),
     /// A token, and milliseconds.
     Reserve(String, u64),
+    /// The same.
+    Pause(String, u64),
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -286,9 +302,9 @@ fn move_slots(args: &[&[u8]]) -> Result<Request, Reply> {
     Ok(Request::Move(request))
 }
 
-fn reserve(args: &[&[u8]]) -> Result<Request, Reply> {
+fn lease(args: &[&[u8]], request: fn(String, u64) -> Request) -> Result<Request, Reply> {
     match count(args[3])? {
-        time_ms @ ..=RESERVATION_MS_MAX => Ok(Request::Reserve(name(args[2])?, time_ms)),
+        time_ms @ ..=RESERVATION_MS_MAX => Ok(request(name(args[2])?, time_ms)),
         _ => error(format!(
             "ERR a reservation lasts at most {RESERVATION_MS_MAX} milliseconds"
         )),

@@ -96,25 +96,28 @@ pub(crate) enum Command {
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum SnapshotCommand {
-    /// Back up a running cluster or a stopped node to a file
+    /// Back up a running cluster, all its shards or a stopped node
     Save(Box<SaveFlags>),
     /// Restore a backup as the only member of a new cluster
     Restore {
-        /// Backup file
+        /// Backup file, or the directory of a backup set
         file: PathBuf,
+        /// The shard of a backup set to restore
+        #[arg(long, value_name = "NAME")]
+        shard: Option<String>,
         #[command(flatten)]
         restore: RestoreFlags,
     },
     /// Copy keys from a backup into a running cluster
     Load {
-        /// Backup file
+        /// Backup file, or the directory of a backup set
         file: PathBuf,
         #[command(flatten)]
         load: Box<LoadFlags>,
     },
-    /// Check the integrity of a backup file, and show its time and number of keys
+    /// Check the integrity of a backup or a backup set, and show its time and number of keys
     Verify {
-        /// Backup file
+        /// Backup file, or the directory of a backup set
         file: PathBuf,
     },
 }

@@ -84,6 +84,7 @@ impl ShardPort {
             Command::Remove(name) => Box::pin(self.shard.remove(&name)).await,
             Command::Replace(replacement) => Box::pin(self.replace(replacement)).await,
             Command::Claim(range) => self.shard.claim(range).await,
+            Command::Pause(token, time_ms) => self.mover.pause(token, time_ms).await,
             Command::Reserve(token, time_ms) => self.mover.reserve(token, time_ms).await,
         }
     }

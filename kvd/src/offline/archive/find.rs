@@ -178,7 +178,8 @@ impl Archive {
                 Err(archive::Error::Unreachable(_)) => continue,
                 Err(archive::Error::Io(error)) => return Err(Error::Io(error).into()),
             };
-            rebuilt.replay_with(self, &plan, |state, mut entries| {
+            rebuilt.replay_with(self, &plan, |rebuilt, mut entries| {
+                let state = &mut rebuilt.state;
                 while let Some(index) = rest.first().map(|one| one.point.index)
                     && let Some(at) = entries.iter().position(|e| e.log_id.index == index)
                 {

@@ -1,6 +1,7 @@
 //! Replays an archive: into a new node, or into a scratch directory for its keys or its commands.
 
 mod find;
+mod shards;
 
 use std::io;
 use std::path::Path;
@@ -10,6 +11,7 @@ use kvd_core::shards::Label;
 use kvd_core::storage::Budget;
 
 pub use self::find::{CommandName, Filter, Found};
+pub use self::shards::{ShardMoment, Share, divide};
 use super::new_cluster::{bootstrap, placeholder};
 use super::{Error, Reborn, StoppedNode, engine_failed};
 use crate::archive::{Archive, Plan, Point};
@@ -68,42 +70,61 @@ impl Rebuilt {
     }
 
     pub fn replay(&mut self, archive: &Archive, plan: &Plan) -> Result<(), Error> {
-        self.replay_with(archive, plan, |state, entries| {
-            state.apply_unflushed(entries)
+        self.replay_with(archive, plan, |rebuilt, entries| {
+            rebuilt.state.apply_unflushed(entries)
         })
     }
 
     /// Loads the base, and passes the later entries to `apply`.
-    fn replay_with(
+    fn replay_with<E: From<Error>>(
         &mut self,
         archive: &Archive,
         plan: &Plan,
-        mut apply: impl FnMut(&mut StoppedNode, &[Entry]) -> Result<(), Error>,
-    ) -> Result<(), Error> {
-        if let Some((base, mark)) = &plan.base {
-            let bar = (self.bars)("restoring the base", None);
-            snapshot::replace(
-                bar.wrap_read(base.open(&archive.store)?),
-                mark,
-                &self.state.store,
-            )?;
-            self.state.executor.reload().map_err(io::Error::other)?;
-        }
+        mut apply: impl FnMut(&mut Self, &[Entry]) -> Result<(), E>,
+    ) -> Result<(), E> {
+        self.load_base(archive, plan)?;
         let bytes = plan.logs.iter().map(|piece| piece.bytes).sum();
         let bar = (self.bars)("replaying the log", Some(bytes));
         let (mut next, target) = (plan.first(), plan.target);
         for (piece, entries) in archive.read_logs(&plan.logs) {
-            let mut entries = entries?;
+            let mut entries = entries.map_err(Error::Io)?;
             entries.retain(|entry| (next..=target.index).contains(&entry.log_id.index));
             if let (Some(count), Some(last)) = (target.batches, entries.last_mut())
                 && last.log_id.index == target.index
             {
-                *last = first_batches(last, count).ok_or(io::Error::other("a piece changed"))?;
+                let changed = || Error::Io(io::Error::other("a piece changed"));
+                *last = first_batches(last, count).ok_or_else(changed)?;
             }
-            apply(&mut self.state, &entries)?;
+            apply(self, &entries)?;
+            if piece.last >= target.index {
+                break;
+            }
             next = piece.last + 1;
             bar.inc(piece.bytes);
         }
+        Ok(())
+    }
+
+    fn load_base(&mut self, archive: &Archive, plan: &Plan) -> Result<(), Error> {
+        if let Some((base, mark)) = &plan.base {
+            let bar = (self.bars)("restoring the base", None);
+            let input = bar.wrap_read(base.open(&archive.store)?);
+            snapshot::replace(input, mark, &self.state.store)?;
+            self.state.executor.reload().map_err(io::Error::other)?;
+        }
+        Ok(())
+    }
+
+    /// Flushes the state and frees most of its memory, so that several can be kept.
+    pub fn shrink(&self) -> Result<(), Error> {
+        let (store, total) = (&self.state.store, budget().total / 32);
+        store.sync()?;
+        store.tidy();
+        store.set_budget(Budget {
+            total,
+            cache: total,
+            unflushed: total / 2,
+        });
         Ok(())
     }
 

@@ -6,7 +6,7 @@ use kvd_core::keyspace::{Db, Txn};
 use kvd_core::resp::Reply;
 use openraft::EntryPayload;
 
-use super::batch::{GroupError, resets_time, run_command, run_group};
+use super::batch::{GroupError, META_SHARD, resets_time, run_command, run_group};
 use super::executor::{Executor, Stop};
 use super::prepared::{Guard, SCRIPT_EFFECTS, Write, apply_effects};
 use crate::raft::entry::{self, Group, Rule, Stamp};
@@ -35,6 +35,17 @@ pub(crate) fn time_after(entry: &Entry, before_ms: u64) -> u64 {
         true => stamp.time_ms,
         false => stamp.time_ms.max(before_ms),
     }
+}
+
+/// Whether an entry has a step of the shard protocol.
+pub(crate) fn has_shard_step(entry: &Entry) -> bool {
+    let is_step = |group: &Group| {
+        let mut args = Vec::new();
+        group.is_internal()
+            && group.commands().next_into(&mut args) == Ok(true)
+            && args.first() == Some(&META_SHARD)
+    };
+    decode(entry).is_some_and(|(_, groups, _)| groups.iter().any(is_step))
 }
 
 /// An entry with only its first `count` batches; `None` unless it has more.

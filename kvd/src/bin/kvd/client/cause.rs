@@ -5,6 +5,7 @@ use std::io::{self, ErrorKind};
 use kvd::exit;
 use kvd::outcome::{Fate, fate};
 use kvd_core::address;
+use kvd_core::command::session::shard::PAUSED;
 use kvd_core::command::session::sync::SHARDED;
 use kvd_core::resp::Reply;
 
@@ -35,6 +36,8 @@ pub(crate) enum Cause {
     NotOwner,
     /// A cluster to be added is still electing a leader, or raising its feature level.
     NotReady,
+    /// A backup of all shards holds up the moves.
+    Paused,
     /// An import cannot begin during a move.
     SlotsMoving,
     /// The import is no longer this session's.
@@ -52,6 +55,7 @@ const TEXTS: &[(&str, &str, Cause)] = &[
     ("CLUSTERDOWN", "Hash slot not served", Cause::Unserved),
     ("CLUSTERDOWN", "'kvd shard replace'", Cause::Fenced),
     ("CLUSTERDOWN", "has been replaced", Cause::Fenced),
+    ("TRYAGAIN", PAUSED, Cause::Paused),
     ("ERR", "does not own slot", Cause::NotOwner),
     ("ERR", "it has no quorum", Cause::NotReady),
     ("ERR", "its feature level is", Cause::NotReady),
@@ -96,9 +100,12 @@ impl Cause {
 
     /// The failure has `text` for its message, to which callers add the place.
     fn failed(self, text: &str) -> Failed {
-        use Cause::{Busy, Fenced, Redirected, Unavailable, Unserved};
+        use Cause::{Busy, Fenced, Paused, Redirected, Unavailable, Unserved};
         let is_transient = self.is_in_doubt()
-            || matches!(self, Redirected(_) | Unavailable | Busy | Fenced | Unserved);
+            || matches!(
+                self,
+                Redirected(_) | Unavailable | Busy | Paused | Fenced | Unserved
+            );
         Failed {
             cause: self,
             is_transient,

@@ -10,6 +10,7 @@ use kvd::offline::archive::{CommandName, Filter, Found, Rebuilt};
 use kvd::{date, exit, progress};
 
 use super::RestoreFlags;
+use super::archive_shards::load_shards;
 use super::load::LoadFlags;
 use super::scratch::ScratchFlags;
 use crate::output::{say, table};
@@ -30,7 +31,7 @@ pub(crate) enum ArchiveCommand {
         #[command(flatten)]
         restore: RestoreFlags,
     },
-    /// Copy keys from a moment into a running cluster
+    /// Copy keys from a moment into a running cluster, by default those of all shards
     Load {
         #[command(flatten)]
         archive: ArchiveFlags,
@@ -97,7 +98,13 @@ fn time(text: &str) -> Result<u64, &'static str> {
     date::parse(text, SystemClock.wall_ms())
 }
 
-fn warn(text: &str) {
+pub(super) fn warn_of_damage(plan: &Plan) {
+    for warning in &plan.warnings {
+        warn(&format!("{warning}; other pieces are used instead"));
+    }
+}
+
+pub(super) fn warn(text: &str) {
     logging::print(format!("warning: {text}\n"));
 }
 
@@ -125,13 +132,17 @@ impl ArchiveFlags {
 }
 
 impl MomentFlags {
+    fn exact(&self) -> Option<Target> {
+        self.before.or(self.index.map(Target::after))
+    }
+
     fn plan(&self, archive: &Archive) -> Result<Plan, Failed> {
-        let exact = self.before.or(self.index.map(Target::after));
-        let moment = exact.map(Moment::Exact).or(self.time.map(Moment::Time));
+        let moment = self
+            .exact()
+            .map(Moment::Exact)
+            .or(self.time.map(Moment::Time));
         let plan = archive.plan(moment.unwrap_or(Moment::Latest), progress::bytes)?;
-        for warning in &plan.warnings {
-            warn(&format!("{warning}; other pieces are used instead"));
-        }
+        warn_of_damage(&plan);
         Ok(plan)
     }
 }
@@ -172,9 +183,15 @@ pub(crate) fn archive(command: ArchiveCommand) -> Result<(), Failed> {
             archive,
             moment,
             load,
-        } => load.run(|rebuilt| {
+        } => load.run(|loader| {
             let archive = archive.open()?;
-            replay(rebuilt, &archive, &moment.plan(&archive)?)
+            // An index is that of one shard's log.
+            if archive.has_several_shards() && moment.exact().is_none() {
+                return load_shards(loader, archive, moment.time);
+            }
+            let mut rebuilt = loader.scratch(0)?;
+            replay(&mut rebuilt, &archive, &moment.plan(&archive)?)?;
+            loader.copy_all(&rebuilt)
         })?,
     }
     Ok(())
@@ -223,7 +240,7 @@ fn find(flags: &FindFlags) -> Result<(), Failed> {
         return Err(Failed::new(exit::USAGE, "--since is later than --until"));
     }
     let archive = flags.archive.open()?;
-    let (mut folder, mut unread) = (None, 0);
+    let (mut folder, mut unread, mut times_ms) = (None, 0, Vec::new());
     for timeline in &archive.timelines {
         let mut found = archive.find(timeline, &filter, progress::bytes, &mut |text| {
             warn(&text);
@@ -232,8 +249,12 @@ fn find(flags: &FindFlags) -> Result<(), Failed> {
         let has_more = found.len() > filter.limit;
         found.truncate(filter.limit);
         if !flags.quick {
-            archive.mark_effects(timeline, &mut found, || flags.scratch.create(&mut folder))?;
+            archive.mark_effects(timeline, &mut found, || {
+                flags.scratch.create(&mut folder, 0)
+            })?;
         }
+        let effective = found.iter().find(|it| it.had_effect != Some(false));
+        times_ms.extend(effective.map(|it| it.point.time_ms));
         let end = timeline.end().unwrap_or_default();
         say!("{timeline}, archived up to {end}");
         for line in fork_lines(timeline) {
@@ -253,6 +274,14 @@ fn find(flags: &FindFlags) -> Result<(), Failed> {
         if has_more {
             say!("more commands match; narrow the search, or raise --limit");
         }
+    }
+    if let Some(first_ms) = times_ms
+        .iter()
+        .min()
+        .filter(|_| archive.has_several_shards())
+    {
+        let before = date::iso(first_ms.saturating_sub(1));
+        say!("the moment of all shards before the first of these: --time {before}");
     }
     match unread {
         0 => Ok(()),

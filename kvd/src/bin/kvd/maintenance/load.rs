@@ -8,15 +8,17 @@ use std::os::unix::ffi::OsStrExt as _;
 use kvd::env::{Clock as _, SystemClock};
 use kvd::offline::archive::Rebuilt;
 use kvd::{exit, progress};
-use kvd_core::keyspace::{DATABASES, Failure, Kind, RecordMeta, View};
+use kvd_core::keyspace::encoding::Place;
+use kvd_core::keyspace::{DATABASES, Failure, Kind, RecordMeta, SlotRange, View, slot};
 use kvd_core::rdb;
 use kvd_core::resp::{Reply, glob};
+use tempfile::TempDir;
 
 use super::remote::Remote;
 use super::scratch::ScratchFlags;
 use crate::Failed;
 use crate::client::retry::COPY_PATIENCE;
-use crate::client::{Answer, Cause, Cluster, ConnectFlags, SlotSet};
+use crate::client::{Answer, Cause, Cluster, ConnectFlags, Endpoint, SlotSet};
 use crate::output::{printable, say};
 
 /// A pipeline ends after this many keys or bytes, so that other clients' writes do not wait long.
@@ -57,9 +59,12 @@ struct Key {
     value: Vec<u8>,
 }
 
-struct Loader<'a> {
+pub(super) struct Loader<'a> {
     flags: &'a LoadFlags,
-    source: &'a Rebuilt,
+    /// The node that the user has named.
+    pub(super) node: Endpoint,
+    scratch: Option<TempDir>,
+    has_begun: bool,
     cluster: Cluster,
     /// The longest value that the cluster accepts, as far as it tells.
     value_bytes_max: usize,
@@ -88,10 +93,10 @@ fn unreadable(failure: Failure) -> Failed {
 }
 
 impl LoadFlags {
-    /// `fill` puts the source's data into an empty state.
+    /// `fill` rebuilds the source's data, and copies it with the loader.
     pub(super) fn run(
         &self,
-        fill: impl FnOnce(&mut Rebuilt) -> Result<(), Failed>,
+        fill: impl FnOnce(&mut Loader<'_>) -> Result<(), Failed>,
     ) -> Result<(), Failed> {
         // A wrong address or password shows before the long part.
         let mut probe = Remote::connect(&self.connect, COPY_PATIENCE)?;
@@ -114,15 +119,11 @@ impl LoadFlags {
         let mut cluster = Cluster::new(&probe.endpoint, &[]);
         cluster.reply_time = COPY_PATIENCE;
         cluster.discover();
-        let mut folder = None;
-        let mut source = self.scratch.create(&mut folder)?;
-        fill(&mut source)?;
-        if let Some(label) = source.label()? {
-            say!("it holds {label}, one shard of several; each key goes to its present shard");
-        }
         let mut loader = Loader {
             flags: self,
-            source: &source,
+            node: probe.endpoint,
+            scratch: None,
+            has_begun: false,
             value_bytes_max,
             cluster,
             db: 0,
@@ -134,7 +135,10 @@ impl LoadFlags {
             failed: 0,
             unserved: 0,
         };
-        let loaded = source.read(0, |view| loader.load(view))?;
+        let loaded = fill(&mut loader);
+        if !loader.has_begun {
+            return loaded;
+        }
         loader.report();
         loaded.map_err(|failed| failed.with_hint(Some("it is safe to run the command again")))?;
         let (count, hint) = match (loader.failed, loader.unserved) {
@@ -166,38 +170,80 @@ impl LoadFlags {
 }
 
 impl Loader<'_> {
-    fn load(&mut self, source: &View<'_>) -> Result<(), Failed> {
-        let mut views = Vec::from_iter(source.databases_in_use().map_err(unreadable)?);
-        views.retain(|view| self.flags.db.is_none_or(|db| db == view.db().number()));
-        let total: Result<u64, _> = views.iter().map(View::len).sum();
-        let bar = progress::items("loading", Some(total.map_err(unreadable)?));
-        for view in &views {
-            self.db = view.db().number();
-            let mut cursor = 0;
-            loop {
-                let mut keys = Vec::new();
-                let scanned = view.scan(cursor, BATCH_KEYS, |key, meta| {
-                    bar.inc(1);
-                    if self.flags.selects(key) {
-                        keys.push((key.to_vec(), *meta));
-                    }
-                });
-                cursor = scanned.map_err(unreadable)?;
-                for (name, meta) in keys {
-                    self.add(view, name, meta)?;
-                }
-                if cursor == 0 {
-                    break;
-                }
-            }
-            self.send()?;
-        }
-        Ok(())
+    /// An empty state. It replaces the earlier one with this number.
+    pub(super) fn scratch(&mut self, number: usize) -> Result<Rebuilt, Failed> {
+        self.flags.scratch.create(&mut self.scratch, number)
     }
 
-    fn add(&mut self, view: &View<'_>, name: Vec<u8>, meta: RecordMeta) -> Result<(), Failed> {
+    /// Whether `--slots` selects this slot.
+    pub(super) fn wants(&self, slot: u16) -> bool {
+        let chosen = &self.flags.slots;
+        chosen.is_empty() || chosen.iter().any(|it| it.contains(slot))
+    }
+
+    /// Copies a state that is the only source.
+    pub(super) fn copy_all(&mut self, source: &Rebuilt) -> Result<(), Failed> {
+        if let Some(label) = source.label()? {
+            say!("it holds {label}, one shard of several; each key goes to its present shard");
+        }
+        self.copy(source, &[SlotRange::ALL])
+    }
+
+    /// Copies the selected keys of some slots.
+    pub(super) fn copy(&mut self, source: &Rebuilt, slots: &[SlotRange]) -> Result<(), Failed> {
+        self.has_begun = true;
+        source.read(0, |all| {
+            let mut views = Vec::from_iter(all.databases_in_use().map_err(unreadable)?);
+            views.retain(|view| self.flags.db.is_none_or(|db| db == view.db().number()));
+            let total: Result<u64, _> = views.iter().map(View::len).sum();
+            let bar = progress::items("loading", Some(total.map_err(unreadable)?));
+            for view in &views {
+                self.db = view.db().number();
+                for range in slots {
+                    self.copy_range(source, view, *range, &|| bar.inc(1))?;
+                }
+                self.send()?;
+            }
+            Ok(())
+        })?
+    }
+
+    fn copy_range(
+        &mut self,
+        source: &Rebuilt,
+        view: &View<'_>,
+        range: SlotRange,
+        count: &dyn Fn(),
+    ) -> Result<(), Failed> {
+        let [mut cursor, end] =
+            [range.first, range.last + 1].map(|slot| Place::first_of(slot).cursor());
+        loop {
+            let mut keys = Vec::new();
+            let scanned = view.scan(cursor, BATCH_KEYS, |key, meta| {
+                if range.contains(slot(key)) {
+                    count();
+                    keys.extend(self.flags.selects(key).then(|| (key.to_vec(), *meta)));
+                }
+            });
+            cursor = scanned.map_err(unreadable)?;
+            for (name, meta) in keys {
+                self.add(source, view, name, meta)?;
+            }
+            if cursor == 0 || cursor >= end {
+                return Ok(());
+            }
+        }
+    }
+
+    fn add(
+        &mut self,
+        source: &Rebuilt,
+        view: &View<'_>,
+        name: Vec<u8>,
+        meta: RecordMeta,
+    ) -> Result<(), Failed> {
         // RESTORE would delete a newer value of the key.
-        if self.has_expired(view, &name, meta)? {
+        if Self::has_expired(source, view, &name, meta)? {
             self.expired += 1;
             return Ok(());
         }
@@ -224,14 +270,19 @@ impl Loader<'_> {
         }
     }
 
-    fn has_expired(&self, view: &View<'_>, key: &[u8], meta: RecordMeta) -> Result<bool, Failed> {
+    fn has_expired(
+        source: &Rebuilt,
+        view: &View<'_>,
+        key: &[u8],
+        meta: RecordMeta,
+    ) -> Result<bool, Failed> {
         let now_ms = SystemClock.wall_ms();
         if meta.kind != Kind::Hash {
             return Ok(meta.expires_at_ms.is_some_and(|at_ms| at_ms <= now_ms));
         }
         // A hash also expires with its last field.
         let exists = |now: &View<'_>| now.in_database(view.db(), |now| now.exists(key))?;
-        Ok(!self.source.read(now_ms, exists)?.map_err(unreadable)?)
+        Ok(!source.read(now_ms, exists)?.map_err(unreadable)?)
     }
 
     fn fail(&mut self, key: &[u8], reason: &str) {

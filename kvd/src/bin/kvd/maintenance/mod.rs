@@ -3,13 +3,16 @@
 
 mod acl;
 mod archive;
+mod archive_shards;
 mod backend;
 mod load;
 mod log;
 mod member;
 mod remote;
 mod save;
+mod save_set;
 mod scratch;
+mod set;
 
 use std::path::{Path, PathBuf};
 
@@ -30,14 +33,15 @@ pub(crate) use self::load::LoadFlags;
 pub(crate) use self::log::log;
 pub(crate) use self::member::{MemberFlags, member};
 pub(crate) use self::save::SaveFlags;
+use self::set::BackupSet;
 use crate::cli::{DataCommand, SnapshotCommand};
 use crate::output::say;
 use crate::run::data_dir_failed;
 use crate::{Failed, plugin};
 
 /// Follows the name of the shard that a backup is of.
-const ONE_OF_SEVERAL: &str = "this is one shard of several: each needs its own backup, and there is no \
-                              snapshot across shards";
+const ONE_OF_SEVERAL: &str = "this is one shard of several, and there is no snapshot across shards; \
+                              `kvd snapshot save --all-shards` backs up every shard";
 
 fn failed(error: Error) -> Failed {
     match error {
@@ -147,7 +151,22 @@ impl RestoreFlags {
 pub(crate) fn snapshot(command: SnapshotCommand) -> Result<(), Failed> {
     match command {
         SnapshotCommand::Save(flags) => save::save(&flags),
-        SnapshotCommand::Restore { file, restore } => {
+        SnapshotCommand::Restore {
+            file,
+            shard,
+            restore,
+        } => {
+            let file = match (file.is_dir(), shard) {
+                (true, shard) => BackupSet::read(&file)?.into_file_of(shard.as_deref())?,
+                (false, None) => file,
+                (false, Some(_)) => {
+                    let text = format!(
+                        "--shard is for a backup set, and {} is not a directory",
+                        file.display()
+                    );
+                    return Err(Failed::new(exit::USAGE, text));
+                }
+            };
             let directory = &restore.directory;
             let check = || match restore.replace {
                 true if is_within(&file, &directory.join("groups")) => Err(Failed::new(
@@ -170,11 +189,27 @@ pub(crate) fn snapshot(command: SnapshotCommand) -> Result<(), Failed> {
                     .map_err(failed)
             })
         }
-        SnapshotCommand::Load { file, load } => load.run(|source| {
+        SnapshotCommand::Load { file, load } if file.is_dir() => load.run(|loader| {
+            let set = BackupSet::read(&file)?;
+            set.print();
+            set.parts.iter().try_for_each(|part| {
+                let mut source = loader.scratch(0)?;
+                source.load_backup(&part.file)?;
+                loader.copy(&source, &part.label.slots)
+            })
+        }),
+        SnapshotCommand::Load { file, load } => load.run(|loader| {
+            let mut source = loader.scratch(0)?;
             source.load_backup(&file)?;
             say!("{} ends at {}", file.display(), source.point());
-            Ok(())
+            loader.copy_all(&source)
         }),
+        SnapshotCommand::Verify { file } if file.is_dir() => {
+            let set = BackupSet::read(&file)?;
+            say!("{} is valid, and has each slot once", file.display());
+            set.print();
+            Ok(())
+        }
         SnapshotCommand::Verify { file } => {
             let (mark, time_ms, keys, label) =
                 snapshot::describe(&file).map_err(|error| failed(error.into()))?;

@@ -7,26 +7,31 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use bytes::{Buf as _, Bytes};
+use indicatif::ProgressBar;
 use kvd::config::EngineFlags;
 use kvd::data_dir::KeepOwner;
 use kvd::{exit, offline, progress};
+use kvd_core::keyspace::snapshot::Header;
 use kvd_core::resp::Reply;
 use kvd_core::shards::Label;
 
 use super::remote::Remote;
 use super::{ONE_OF_SEVERAL, engine_of, failed};
-use crate::client::ConnectFlags;
+use crate::client::{ConnectFlags, accepted};
 use crate::output::say;
 use crate::partial_file::PartialFile;
 use crate::{Failed, logging};
 
 /// A node writes all its data to a file before it answers BACKUP OPEN.
-const BACKUP_TIME: Duration = Duration::from_secs(3600);
+pub(super) const BACKUP_TIME: Duration = Duration::from_secs(3600);
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct SaveFlags {
-    /// Backup file to create, or - for standard output
+    /// Backup file to create, or - for standard output; with --all-shards, a directory to create
     file: PathBuf,
+    /// Back up every shard, into a set of files that has each slot exactly once
+    #[arg(long, conflicts_with = "from")]
+    all_shards: bool,
     /// Back up this stopped node's data directory instead of a running cluster
     #[arg(long, value_name = "DIRECTORY")]
     from: Option<PathBuf>,
@@ -38,6 +43,9 @@ pub(crate) struct SaveFlags {
 
 pub(super) fn save(flags: &SaveFlags) -> Result<(), Failed> {
     let path = &flags.file;
+    if flags.all_shards {
+        return super::save_set::save(path, &flags.connect);
+    }
     if path == Path::new("-") {
         return save_to_stdout(flags);
     }
@@ -113,7 +121,22 @@ fn write_failed(name: &Path, error: &io::Error) -> Failed {
 
 fn download(flags: &ConnectFlags, out: &File, name: &Path) -> Result<String, Failed> {
     let mut node = Remote::connect(flags, BACKUP_TIME)?;
+    let spinner = progress::spinner("the node is writing the backup");
     let bytes = open_backup(&mut node)?;
+    drop(spinner);
+    let bar = progress::bytes("downloading", Some(bytes));
+    let (header, label) = read_backup(node, out, name, &bar)?;
+    let (index, note) = (header.mark.index, shard_note(label));
+    Ok(format!("up to entry {index}, {bytes} bytes{note}"))
+}
+
+/// Copies the backup that is open on `node` to `out`, and verifies it.
+pub(super) fn read_backup(
+    node: Remote,
+    out: &File,
+    name: &Path,
+    bar: &ProgressBar,
+) -> Result<(Header, Option<Label>), Failed> {
     let mut download = Download {
         node,
         out,
@@ -122,28 +145,24 @@ fn download(flags: &ConnectFlags, out: &File, name: &Path) -> Result<String, Fai
         unread: Bytes::new(),
         failure: None,
     };
-    let bar = progress::bytes("downloading", Some(bytes));
-    match Label::verify(&mut bar.wrap_read(&mut download)) {
-        Ok((header, label)) => {
-            let (index, note) = (header.mark.index, shard_note(label));
-            Ok(format!("up to entry {index}, {bytes} bytes{note}"))
-        }
-        Err(error) => Err(download.failure.unwrap_or_else(|| {
-            Failed::new(exit::CONFIG, format!("{}: {error}", download.node.endpoint))
-        })),
-    }
+    Label::verify(&mut bar.wrap_read(&mut download)).map_err(|error| {
+        let invalid = Failed::new(exit::CONFIG, format!("{}: {error}", download.node.endpoint));
+        download.failure.unwrap_or(invalid)
+    })
 }
 
 /// Makes the node write a backup, and returns its size.
-fn open_backup(node: &mut Remote) -> Result<u64, Failed> {
-    let _spinner = progress::spinner("the node is writing the backup");
+pub(super) fn open_backup(node: &mut Remote) -> Result<u64, Failed> {
     let reply = node.call(&["BACKUP", "OPEN"])?;
     if let Reply::Array(parts) = &reply
         && let [Reply::Int(_), Reply::Int(bytes)] = parts[..]
     {
         return Ok(bytes as u64);
     }
-    Err(node.refused(&reply))
+    Err(Failed {
+        is_transient: accepted(reply.clone()).is_err_and(|it| it.is_transient),
+        ..node.refused(&reply)
+    })
 }
 
 /// Reads an open backup and copies it to `out`, so that one pass both saves and verifies it.

@@ -37,8 +37,12 @@ impl ScratchFlags {
         Ok(folder)
     }
 
-    /// An empty state, whose files last as long as `folder`, or until the next call.
-    pub(super) fn create(&self, folder: &mut Option<TempDir>) -> Result<Rebuilt, Failed> {
+    /// An empty state, whose files last as long as `folder`, or until the next call with `number`.
+    pub(super) fn create(
+        &self,
+        folder: &mut Option<TempDir>,
+        number: usize,
+    ) -> Result<Rebuilt, Failed> {
         let engine = engine(&self.engine, None)?;
         let folder = match folder {
             Some(folder) => folder,
@@ -49,7 +53,7 @@ impl ScratchFlags {
             backend: engine.name,
             found: true,
         };
-        let path = folder.path().join("data");
+        let path = folder.path().join(format!("data{number}"));
         if path.exists() {
             fs::remove_dir_all(&path).map_err(|error| Failed::io(&path, &error))?;
         }

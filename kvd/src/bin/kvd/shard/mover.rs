@@ -26,6 +26,8 @@ use crate::output::{self, say};
 /// The time between lines of progress without a terminal.
 const LINE_INTERVAL: Duration = Duration::from_secs(2);
 
+const PAUSE_POLL: Duration = Duration::from_millis(100);
+
 pub(super) struct Mover {
     is_forced: bool,
     throttle: Throttle,
@@ -255,10 +257,14 @@ fn check(shards: &mut Shards, plan: &Plan, is_dry: bool) -> Result {
 }
 
 fn call_source(shards: &mut Shards, from: usize, args: &[&str]) -> Result<Reply> {
-    match shards.call(from, args) {
-        // Another tool has moved it.
-        Err(error) if error.cause == Cause::NotOwner => Err(error.transient()),
-        reply => reply,
+    loop {
+        match shards.call(from, args) {
+            // Another tool has moved it.
+            Err(error) if error.cause == Cause::NotOwner => return Err(error.transient()),
+            // A pause ends with its backup, however long that takes.
+            Err(error) if error.cause == Cause::Paused => wait_until(stopwatch() + PAUSE_POLL)?,
+            reply => return reply,
+        }
     }
 }
 

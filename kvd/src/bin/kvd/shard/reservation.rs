@@ -1,4 +1,4 @@
-//! Keeps other `kvd shard` commands from moving slots, by a lease on each shard's leader.
+//! Keeps other commands from moving slots, by a lease on each shard's leader.
 
 use std::collections::BTreeMap;
 use std::sync::mpsc::{self, Receiver, RecvTimeoutError, Sender};
@@ -20,6 +20,8 @@ const RENEWAL: Duration = Duration::from_millis(500);
 
 /// Releases the shards when it is dropped.
 pub(crate) struct Reservation {
+    /// RESERVE, with which other commands fail, or PAUSE, with which they wait.
+    verb: &'static str,
     pub(super) token: String,
     /// By shard. A thread renews the lease until the sender is dropped, and then drops its own.
     renewers: BTreeMap<String, (Sender<()>, Receiver<()>)>,
@@ -28,6 +30,7 @@ pub(crate) struct Reservation {
 impl Reservation {
     pub(super) fn new() -> Self {
         Reservation {
+            verb: "RESERVE",
             token: format!("{:016x}", Random::from_os().next()),
             renewers: BTreeMap::new(),
         }
@@ -56,9 +59,24 @@ impl Reservation {
         Ok(reservation)
     }
 
+    /// Lets the running moves end, and holds up later ones. Also returns why a shard was not paused.
+    pub(crate) fn pause(shards: &[Shard]) -> (Self, Option<Failed>) {
+        let (mut pause, mut refusal) = (Reservation::new(), None);
+        pause.verb = "PAUSE";
+        for shard in shards {
+            let paused = pause.add(Link::new(shard.name(), shard.members.clone()));
+            refusal = refusal.or(paused.err());
+        }
+        (pause, refusal)
+    }
+
     fn add(&mut self, mut link: Link) -> Result {
-        let (name, token) = (link.name().to_owned(), self.token.clone());
-        let reserved = retry(LEASE + RENEWAL, || reserve(&mut link, &token, LEASE));
+        let (name, verb, token) = (link.name().to_owned(), self.verb, self.token.clone());
+        let mut lease = move |time: Duration| {
+            let time_ms = time.as_millis().to_string();
+            link.call(&["SHARD", verb, &token, &time_ms]).map(drop)
+        };
+        let reserved = retry(LEASE + RENEWAL, || lease(LEASE));
         reserved.map_err(|error| match error.code {
             exit::LOCKED => error.or_hint(
                 "wait until it ends; `kvd shard list` shows its moves. \
@@ -71,9 +89,9 @@ impl Reservation {
             let _end: Sender<()> = end;
             // A new leader has no lease, and gets it with the next renewal.
             while stopped.recv_timeout(RENEWAL) == Err(RecvTimeoutError::Timeout) {
-                drop(reserve(&mut link, &token, LEASE));
+                drop(lease(LEASE));
             }
-            drop(reserve(&mut link, &token, Duration::ZERO));
+            drop(lease(Duration::ZERO));
         };
         #[expect(clippy::disallowed_methods, reason = "there is no node")]
         let spawned = std::thread::Builder::new().spawn(renew);
@@ -91,9 +109,4 @@ impl Drop for Reservation {
             let _ = ended.recv_timeout(LEASE);
         }
     }
-}
-
-fn reserve(link: &mut Link, token: &str, time: Duration) -> Result {
-    let time_ms = time.as_millis().to_string();
-    link.call(&["SHARD", "RESERVE", token, &time_ms]).map(drop)
 }

@@ -3,12 +3,13 @@
 mod settle;
 mod target;
 
+use std::collections::BTreeMap;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
-use kvd_core::command::session::shard::MoveRequest;
+use kvd_core::command::session::shard::{MoveRequest, PAUSED};
 use kvd_core::keyspace::SlotRange;
 use kvd_core::keyspace::transfer::Size;
 use kvd_core::resp::Reply;
@@ -31,6 +32,10 @@ const COST_MAX: u64 = 16 << 20;
 /// The rate that is assumed before the first move, in cost per second.
 const FIRST_RATE: u64 = 10 << 20;
 
+fn busy() -> Reply {
+    Reply::error("TRYAGAIN another move is in progress on this shard")
+}
+
 /// Leads the moves that leave this shard, and settles those that nobody leads.
 pub(in crate::node) struct Mover {
     core: Arc<Core>,
@@ -44,6 +49,8 @@ pub(in crate::node) struct Mover {
     rate: AtomicU64,
     /// A token and its end. It keeps two operators apart, and safety does not depend on it.
     reservation: Mutex<Option<(String, Instant)>>,
+    /// The end of each SHARD PAUSE, by token. A new leader has none, so a backup checks its result.
+    pauses: Mutex<BTreeMap<String, Instant>>,
 }
 
 impl Mover {
@@ -60,6 +67,7 @@ impl Mover {
             turn: Default::default(),
             rate: AtomicU64::new(FIRST_RATE),
             reservation: Mutex::default(),
+            pauses: Mutex::default(),
         }
     }
 
@@ -95,6 +103,32 @@ impl Mover {
         let until = Instant::now() + Duration::from_millis(time_ms);
         self.check_token(Some(&token), Some(until))?;
         Ok(Reply::Ok)
+    }
+
+    /// Once this has returned, the shard stores only its own slots, and leads no move.
+    pub(super) async fn pause(&self, token: String, time_ms: u64) -> Outcome<Reply> {
+        if time_ms == 0 {
+            self.pauses().remove(&token);
+            return Ok(Reply::Ok);
+        }
+        let _turn = self.take_turn().await?;
+        self.settle().await?;
+        self.shard.discard_leftovers().await?;
+        let until = Instant::now() + Duration::from_millis(time_ms);
+        self.pauses().insert(token, until);
+        Ok(Reply::Ok)
+    }
+
+    /// The pauses that have not ended.
+    fn pauses(&self) -> MutexGuard<'_, BTreeMap<String, Instant>> {
+        let mut pauses = self.pauses.lock().expect("no panic while held");
+        pauses.retain(|_, until| Instant::now() < *until);
+        pauses
+    }
+
+    async fn take_turn(&self) -> Outcome<tokio::sync::MutexGuard<'_, ()>> {
+        let turn = timeout(self.core.settings.hold, self.turn.lock());
+        turn.await.map_err(|_| busy())
     }
 
     /// The cost above which a slot's writers would be held for too long.
@@ -135,10 +169,11 @@ impl Mover {
 
     pub(super) async fn move_slots(&self, request: MoveRequest) -> Outcome<Reply> {
         self.check_token(request.token.as_deref(), None)?;
-        let busy = || Reply::error("TRYAGAIN another move is in progress on this shard");
         let _command = self.command.try_lock().map_err(|_| busy())?;
-        let turn = timeout(self.core.settings.hold, self.turn.lock());
-        let _turn = turn.await.map_err(|_| busy())?;
+        let _turn = self.take_turn().await?;
+        if !self.pauses().is_empty() {
+            return refusal(PAUSED);
+        }
         let target = self.target_of(&request).await?;
         self.settle().await?;
         self.shard.discard_leftovers().await?;
