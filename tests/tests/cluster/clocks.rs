@@ -241,5 +241,9 @@ fn slots_do_not_move_between_shards_whose_times_differ() {
     }
     kvd_tests::shards::add(&nodes[0], &nodes[1]);
     let rebalance = ["shard", "rebalance", "--addr", &nodes[0].addr()];
-    refused(&rebalance, kvd::exit::CONFIG, "set the clocks");
+    refused(&rebalance, kvd::exit::CONFIG, "correct any wrong clock");
+    set_clock(&nodes[1], 0);
+    refused(&rebalance, kvd::exit::CONFIG, "RAFT.RESETTIME on shard1");
+    assert_eq!(nodes[1].client().call(&["RAFT.RESETTIME"]), Reply::Ok);
+    done(&rebalance);
 }

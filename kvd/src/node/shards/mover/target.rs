@@ -50,8 +50,14 @@ impl Mover {
             .time_ms
             .abs_diff(capacity.time_ms.clamp(earliest_ms, latest_ms));
         if distance_ms > CLOCK_DISTANCE_MS_MAX {
+            let table = self.shard.serving_table().await?;
+            let ahead = match capacity.time_ms > latest_ms {
+                true => name,
+                false => &table.state.own().name,
+            };
             return refusal(format!(
-                "ERR the time of {name} differs from this shard's by {distance_ms} ms; set the clocks to the same time"
+                "ERR the time of {name} differs from this shard's by {distance_ms} ms; correct any wrong \
+                 clock, then run RAFT.RESETTIME on {ahead}, whose time is ahead and does not go back by itself"
             ));
         }
         self.shard
