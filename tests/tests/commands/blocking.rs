@@ -157,7 +157,20 @@ fn a_group_shares_entries_and_is_released_with_its_stream() {
         client.asks("XGROUP DESTROY s h", "1");
         c.hears("-NOGROUP");
         client.asks("DEL s", "1");
-        b.hears("-UNBLOCKED");
+        let gone = "NOGROUP No such key 's' or consumer group 'g' in XREADGROUP with GROUP option";
+        assert_eq!(b.receive().unwrap(), kvd::resp::Reply::error(gone));
+        for (version, write, reply, error) in [
+            ("7.4", "SET s v", "OK", "-WRONGTYPE"),
+            ("7.4", "FLUSHALL", "OK", "-NOGROUP"),
+            ("7.0", "DEL s", "1", "-UNBLOCKED"),
+        ] {
+            client.asks(&format!("CONFIG SET redis-version {version}"), "OK");
+            client.asks("FLUSHALL; XGROUP CREATE s g $ MKSTREAM", "OK; OK");
+            until_blocked(&nodes[0], 0);
+            let mut waiter = blocked(&nodes[0], "XREADGROUP GROUP g a BLOCK 0 STREAMS s >");
+            client.asks(write, reply);
+            waiter.hears(error);
+        }
     });
 }
 

@@ -18,6 +18,7 @@ use crate::keyspace;
 use crate::keyspace::collection::Tree;
 use crate::keyspace::types::stream::Stream;
 use crate::keyspace::{Db, Kind, View};
+use crate::level::Redis;
 use crate::resp::Reply;
 
 /// An XREAD whose first reply is longer than this executes as an ordinary read.
@@ -67,6 +68,18 @@ pub struct Supplies {
     left: BTreeMap<Queue, u64>,
     /// The queues that will get more without a write, and after what time.
     pub due: Vec<(Queue, Duration)>,
+    /// The release that clients are told, if it is not the view's.
+    reported: Option<Redis>,
+}
+
+impl Supplies {
+    /// For waiters that get the errors of this release.
+    pub fn reporting(redis: Redis) -> Self {
+        Supplies {
+            reported: Some(redis),
+            ..Supplies::default()
+        }
+    }
 }
 
 /// The form of a request that may wait, the position of its timeout, and the timeout.
@@ -280,10 +293,11 @@ impl Blocking {
         view: &View<'_>,
         supplies: &'s mut Supplies,
     ) -> Result<&'s mut u64, Failure> {
+        let redis = supplies.reported.unwrap_or(view.redis());
         Ok(match supplies.left.entry(self.queue(view.db(), at)) {
             Entry::Occupied(known) => known.into_mut(),
             Entry::Vacant(unknown) => {
-                let (supply, queue) = (self.supply(at, view)?, unknown.key());
+                let (supply, queue) = (self.supply(at, view, redis)?, unknown.key());
                 if let Interest::Claim(group, idle_ms) = &queue.interest
                     && let Some(time) =
                         stream::time_to_next_claim(view, [&queue.key, group], *idle_ms)?
@@ -296,9 +310,12 @@ impl Blocking {
     }
 
     /// The elements of the key at `at`; for a stream, the attempts that it can serve.
-    fn supply(&self, at: usize, view: &View<'_>) -> Result<u64, Failure> {
+    fn supply(&self, at: usize, view: &View<'_>, redis: Redis) -> Result<u64, Failure> {
         let key = &self.args[at];
         match (self.form, view.kind(key)? == Some(self.kind())) {
+            (Form::GroupRead(_), false) if redis >= Redis::V7_4 => {
+                stream::useful_attempts(&slices(&self.narrowed(at)), view)
+            }
             (Form::GroupRead(_), false) => {
                 Err(Reply::error("UNBLOCKED the stream key no longer exists").into())
             }

@@ -136,7 +136,7 @@ fn next_in<S: Host>(
 }
 
 fn plan<S: Host>(shared: &Shared<S>, reading: &Reading, heads: Heads) -> (Vec<Turn>, Supplies) {
-    let (mut turns, mut supplies) = (Vec::new(), Supplies::default());
+    let (mut turns, mut supplies) = (Vec::new(), Supplies::reporting(shared.reported_redis()));
     let next = |queue: &Queue, after| next_in(shared, queue, after);
     let ownership = match shared.routing.any().then(|| reading.ownership()) {
         Some(Err(failure)) => {

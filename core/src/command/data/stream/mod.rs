@@ -17,7 +17,7 @@ mod trim;
 
 pub(crate) use self::read::{
     awaited_id, block_request, claim_request, deliverable, is_unseen, resolve_ids,
-    time_to_next_claim,
+    time_to_next_claim, useful_attempts,
 };
 use crate::command::args::{integer, printable, syntax_error};
 use crate::command::reply::bounded_array::BoundedArray;

@@ -119,7 +119,8 @@ pub(crate) fn deliverable(args: &[&[u8]], view: &View<'_>) -> Result<u64, Failur
     }
 }
 
-fn useful_attempts(args: &[&[u8]], view: &View<'_>) -> Result<u64, Failure> {
+/// As [`deliverable`], but fails as the command would.
+pub(crate) fn useful_attempts(args: &[&[u8]], view: &View<'_>) -> Result<u64, Failure> {
     let (request, mut attempts) = (Request::parse(args)?, 0);
     for (key, id) in request.streams() {
         let delivery = request.delivery(view, key)?;
