@@ -203,6 +203,19 @@ impl Map {
         self.runs_in(range).map(|run| run.epoch).fold(0, u64::max) + 1
     }
 
+    /// The config epoch that cluster clients see for a shard. No two shards have the same.
+    ///
+    /// Clients take an unchanged one as proof that the shard has gained no slots. A map does not tell
+    /// which slots a shard had before, so every move and claim raises the epochs of all shards.
+    pub fn config_epoch(&self, id: ShardId) -> u64 {
+        let of_run = |run: &Run| run.epoch.saturating_mul(run.range.count() as u64);
+        let generations = self.shards.iter().map(|shard| shard.generation);
+        let changes =
+            (self.runs.iter().map(of_run).chain(generations)).fold(0, u64::saturating_add);
+        let rank = self.shards.iter().filter(|shard| shard.id < id).count();
+        (changes.saturating_mul(self.shards.len() as u64)).saturating_add(rank as u64)
+    }
+
     /// Whether it says nothing about the slots; see [`stand_in_map`](super::stand_in_map).
     pub fn is_of_stand_in(&self) -> bool {
         self.runs.iter().all(|run| run.epoch == 0)

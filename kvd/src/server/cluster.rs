@@ -144,7 +144,7 @@ fn slot_nodes(status: &Status) -> Vec<Reply> {
     nodes.collect()
 }
 
-fn shard(Listed { slots, status }: &Listed, tls: bool) -> Reply {
+fn shard(Listed { slots, status, .. }: &Listed, tls: bool) -> Reply {
     let text = |text: &str| Reply::bulk_from(text);
     let nodes = members(status).into_iter().map(|member| {
         let (host, port) = host_port(&member.member.client_addr);
@@ -181,7 +181,13 @@ fn shard(Listed { slots, status }: &Listed, tls: bool) -> Reply {
     ])
 }
 
-fn nodes(Listed { slots, status }: &Listed) -> String {
+fn nodes(
+    Listed {
+        slots,
+        epoch,
+        status,
+    }: &Listed,
+) -> String {
     let slots: String = slots.iter().map(|range| format!(" {range}")).collect();
     let primary = status.members.iter().find(|member| member.leader);
     let primary = primary.map_or("-".to_owned(), |member| {
@@ -204,9 +210,8 @@ fn nodes(Listed { slots, status }: &Listed) -> String {
             false => ("", "connected"),
         };
         format!(
-            "{} {host}:{port}@{raft_port} {myself}{role}{fail} {of} 0 0 {} {link}{slots}\n",
+            "{} {host}:{port}@{raft_port} {myself}{role}{fail} {of} 0 0 {epoch} {link}{slots}\n",
             node_name(status.cluster, member.id),
-            status.term,
         )
     };
     members(status).into_iter().map(line).collect()
@@ -231,8 +236,8 @@ fn info(topology: &Topology) -> String {
         if is_ok { assigned - served } else { 0 },
         shards().map(|it| it.status.members.len()).sum::<usize>(),
         shards().filter(|it| !it.slots.is_empty()).count(),
-        shards().map(|it| it.status.term).fold(0, u64::max),
-        own.term,
+        shards().map(|it| it.epoch).fold(0, u64::max),
+        topology.own_epoch,
     )
 }
 

@@ -13,26 +13,35 @@ pub(super) struct Topology {
     pub(super) own: Status,
     /// Its own shard is among them, also after its removal.
     pub(super) shards: Vec<Listed>,
+    /// The config epoch of its own shard.
+    pub(super) own_epoch: u64,
     /// This cluster serves no keys.
     pub(super) is_fenced: bool,
 }
 
 pub(super) struct Listed {
     pub(super) slots: Vec<SlotRange>,
+    pub(super) epoch: u64,
     pub(super) status: Status,
 }
 
 impl Topology {
     /// Without a table, the cluster is one shard with all slots.
     pub(super) fn new(own: Status, table: Option<&Table>, routing: &Routing, tls: bool) -> Self {
+        // The last shard keeps its map, and its epoch must not fall when the others have left.
+        let latest = routing.table();
+        let state = table.or(latest.as_deref()).map(|table| &table.state);
+        let own_epoch = state.map_or(own.term, |it| it.map.config_epoch(it.own().id));
         let mut shards = vec![Listed {
             slots: vec![SlotRange::ALL],
+            epoch: own_epoch,
             status: own.clone(),
         }];
         if let Some(Table { state, .. }) = table {
             shards[0].slots = state.map.ranges_of(state.own().id, false);
             shards.extend(state.others().map(|shard| Listed {
                 slots: state.map.ranges_of(shard.id, false),
+                epoch: state.map.config_epoch(shard.id),
                 status: status_of(shard, &own, routing, tls),
             }));
         }
@@ -40,6 +49,7 @@ impl Topology {
         Topology {
             own,
             shards,
+            own_epoch,
             is_fenced: table.is_some_and(|table| table.fence.is_some()),
         }
     }

@@ -3,6 +3,7 @@
 mod chaos;
 mod cli;
 mod cli_replace;
+mod clients;
 mod data;
 mod histories;
 mod monitoring;

@@ -4,10 +4,12 @@ use std::sync::atomic::Ordering::SeqCst;
 use std::time::Duration;
 
 use kvd_core::command::session::effect::{Cluster, Successor, Unblocked};
+use kvd_core::keyspace::Phase;
 use kvd_core::resp::Reply;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
 use crate::node::{JoinRequest, ReadLevel, Role, Status};
+use crate::routing::Table;
 use crate::server::clients::unblocked_error;
 use crate::server::connection::{Session, internal};
 use crate::server::host::Admin;
@@ -67,6 +69,10 @@ impl<S: Host> Session<S> {
                 sleep(SIGHTING_POLL).await;
             }
         }
+        let has_leader = status.as_ref().is_ok_and(|it| it.leader.is_some());
+        if matches!(what, Cluster::Info) && has_leader && routing.shared().is_some() {
+            let _ = timeout(4 * self.settings.election_timeout, self.await_arrivals()).await;
+        }
         let table = routing.shared();
         if let Some(fence) = table
             .as_ref()
@@ -83,6 +89,18 @@ impl<S: Host> Session<S> {
             }
             Err(reply) => reply,
         }
+    }
+
+    /// Waits until this node's config epoch counts all slots that other nodes may give its shard. A
+    /// client that scans takes the slots from those nodes, and the epoch from this one.
+    async fn await_arrivals(&self) {
+        drop(self.shared.host.read(ReadLevel::Linearizable, 0).await);
+        let is_arriving = |table: &Table| {
+            table.fence.is_none() && matches!(table.state.moving(), Some((Phase::Ready, ..)))
+        };
+        let mut changes = self.shared.routing.changes();
+        let settled = changes.wait_for(|now| !now.as_deref().is_some_and(is_arriving));
+        drop(settled.await);
     }
 
     /// `status` with each member's client address for this connection.
