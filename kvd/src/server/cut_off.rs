@@ -1,4 +1,4 @@
-//! Closes client connections when the node has lost contact with its cluster.
+//! Closes client connections when the node has lost contact with its cluster, or its shard has left.
 //!
 //! Most clients look for another node only after a connection has ended. An error reply keeps them
 //! on this node, and some workers exit on one. The connections therefore close shortly before held
@@ -54,7 +54,20 @@ impl<S: Host> Shared<S> {
                 Some(_) => first_later_id = next_id,
                 None => self.ride_out_quorum_loss(first_later_id).await,
             }
+            self.close_forsaken_subscribers();
             sleep(POLL).await;
+        }
+    }
+
+    /// The other shards send no messages to one that is removed or replaced.
+    fn close_forsaken_subscribers(&self) {
+        let table = self.routing.shared();
+        if table.is_some_and(|it| it.state.is_removed() || it.is_replaced) {
+            for client in self.clients().values() {
+                if client.kind() == ClientKind::PubSub {
+                    client.kill();
+                }
+            }
         }
     }
 

@@ -2,11 +2,13 @@
 
 use std::collections::BTreeSet;
 
+use kvd::resp::Reply;
 use kvd_tests::shards::{add, move_slots, start};
 use kvd_tests::{Node, shared, until};
 
 use super::cli::shard;
 use super::text;
+use crate::dialogue::Dialogue as _;
 
 /// The config epoch of its own shard, from which a cluster scan concludes that no slot has arrived.
 fn own_epoch(node: &Node) -> u64 {
@@ -55,4 +57,33 @@ fn config_epochs_are_unique_and_rise_with_every_gain_of_slots() {
     let before = own_epoch(first);
     shard(first, "remove shard1");
     assert!(own_epoch(first) > before);
+}
+
+#[test]
+fn a_removed_shard_closes_its_subscribers() {
+    let (_shared, temp) = (shared(), tempfile::tempdir().unwrap());
+    let (staying, leaving) = (start(temp.path(), 0, 1, &[]), start(temp.path(), 1, 2, &[]));
+    add(&staying[0], &leaving[0]);
+    let [mut kept, mut channel, mut pattern, mut plain] =
+        [&staying[0], &leaving[0], &leaving[1], &leaving[0]].map(Node::client);
+    kept.asks("SUBSCRIBE news", "[subscribe news 1]");
+    channel.asks("SUBSCRIBE news", "[subscribe news 1]");
+    pattern.asks("PSUBSCRIBE n*", "[psubscribe n* 1]");
+    shard(&staying[0], "remove shard1");
+    let await_closed = || {
+        until("the subscribers are closed", || {
+            (leaving.iter()).all(|node| {
+                node.client().call(&["CLIENT", "LIST", "TYPE", "pubsub"]) == Reply::bulk("")
+            })
+        });
+    };
+    await_closed();
+    assert!(channel.receive().is_err() && pattern.receive().is_err());
+    // A client that returns to the same node must not stay either.
+    plain.asks("PING", "PONG");
+    plain.say("SUBSCRIBE news");
+    drop(plain.receive());
+    await_closed();
+    staying[0].client().asks("PUBLISH news x", "1");
+    kept.hears("[message news x]");
 }
