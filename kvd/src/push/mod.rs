@@ -19,6 +19,7 @@ pub(crate) use self::awaited::{AwaitedKeys, Queued};
 pub(crate) use self::inbox::KeyFilter;
 pub(crate) use self::monitor::Monitors;
 pub(crate) use self::tracking::probe::Probe;
+pub(crate) use self::tracking::script_reads::ScriptReads;
 
 /// This node's receivers of push messages.
 #[derive(Default)]

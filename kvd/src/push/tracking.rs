@@ -5,6 +5,7 @@
 //! changes that this node has applied cause invalidations, so a partitioned node sends none.
 
 pub(super) mod probe;
+pub(super) mod script_reads;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;

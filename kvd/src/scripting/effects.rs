@@ -15,6 +15,8 @@ use kvd_core::keyspace::Db;
 use kvd_core::pubsub::Message;
 use smallvec::SmallVec;
 
+use crate::push::ScriptReads;
+
 const COMMAND: u8 = 0;
 const SET_SYSTEM: u8 = 1;
 const REMOVE_SYSTEM: u8 = 2;
@@ -28,8 +30,7 @@ pub(crate) struct Effects {
     /// To publish once the entry is committed. They are not logged.
     pub(crate) messages: Vec<Message>,
     message_bytes: usize,
-    /// The script ran a read command, so client tracking covers its declared keys.
-    pub(crate) has_read: bool,
+    pub(crate) reads: ScriptReads,
     /// Something was rolled back that is not logged. That leaves traces in the transaction, such as
     /// used version numbers, so its bytes may differ from those that applying the effects gives.
     pub(crate) has_rolled_back: bool,

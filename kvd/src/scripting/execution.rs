@@ -58,6 +58,7 @@ pub(super) struct Execution<'e, 'a> {
     /// `None` without other shards.
     pub(super) ownership: Option<Ownership>,
     pub(super) read_only: bool,
+    pub(super) lists_reads: bool,
     pub(super) effects: Effects,
     /// Some effect may grow the data.
     pub(super) grows: bool,
@@ -93,6 +94,7 @@ impl<'e, 'a> Execution<'e, 'a> {
             allowance,
             ownership: None,
             read_only: true,
+            lists_reads: context.lists_reads,
             effects: Effects::default(),
             grows: false,
             fault: None,

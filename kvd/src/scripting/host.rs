@@ -59,7 +59,13 @@ impl Execution<'_, '_> {
                 &command::replicated::acl::redacted(args),
             );
         }
-        self.effects.has_read |= spec.is_read();
+        if spec.is_read() {
+            let reads = &mut self.effects.reads;
+            match self.lists_reads {
+                true => spec.keys_of(args).for_each(|key| reads.add(key)),
+                false => reads.has_declared = true,
+            }
+        }
         let reply = match spec.kind {
             Kind::Read(_) => self
                 .data

@@ -37,7 +37,7 @@ pub(crate) use self::pubsub::pubsub_reply;
 use self::running::Running;
 pub(crate) use self::running::not_busy;
 use crate::access::{Access, Caller};
-use crate::push::Audience;
+use crate::push::{Audience, ScriptReads};
 
 /// The most read-only scripts that run at once on a node. Each has its own memory limit.
 const READERS_MAX: usize = 4;
@@ -66,6 +66,8 @@ pub(crate) struct ScriptContext<'a> {
     pub(crate) access: &'a Access,
     /// `None` for an unrestricted client.
     pub(crate) caller: Option<&'a Caller>,
+    /// Whether [`Effects::reads`] lists the keys.
+    pub(crate) lists_reads: bool,
 }
 
 /// What the log can take from one script.
@@ -112,14 +114,14 @@ impl Scripts {
         })
     }
 
-    /// Executes a read-only interpreted command. Also returns [`Effects::has_read`].
+    /// Executes a read-only interpreted command. Also returns [`Effects::reads`].
     pub(crate) fn read(
         &self,
         spec: &Spec,
         call: &Call<'_>,
         context: ScriptContext<'_>,
         view: &View<'_>,
-    ) -> storage::Result<(Reply, bool)> {
+    ) -> storage::Result<(Reply, ScriptReads)> {
         let allowance = Allowance {
             bytes: call.room,
             reserve: &|_| false,
@@ -127,7 +129,7 @@ impl Scripts {
         };
         let (reply, effects) =
             self.execute(spec, call, context, Data::View(view, view.db()), allowance)?;
-        Ok((reply, effects.has_read))
+        Ok((reply, effects.reads))
     }
 
     /// Waits for the right to run read-only scripts.

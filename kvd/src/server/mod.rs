@@ -263,6 +263,7 @@ impl<S: Host> Shared<S> {
             audience: self.host.audience(),
             access: &self.access,
             caller: None,
+            lists_reads: false,
         }
     }
 

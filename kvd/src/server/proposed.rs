@@ -9,6 +9,7 @@ use kvd_core::resp::Reply;
 
 use crate::node::Written;
 use crate::outcome;
+use crate::push::ScriptReads;
 use crate::raft::entry::Group;
 
 /// The outcome of a proposal.
@@ -19,8 +20,7 @@ pub enum Proposed {
         index: u64,
         /// One for each command.
         replies: Vec<Reply>,
-        /// False only if the leader knows that none of the batch's scripts ran a read command.
-        scripts_have_read: bool,
+        script_reads: ScriptReads,
     },
     /// The batch is in entry `index`, but apply executed none of its commands.
     Skipped { index: u64, reason: BatchError },
@@ -63,8 +63,8 @@ impl Proposed {
             Ok(written) => written,
             Err(error) => return Proposed::Failed(error.into()),
         };
-        // A surplus reply says that no script has read; see `raft::apply::prepared`.
-        let scripts_have_read = replies.len() <= commands;
+        // A surplus reply says what the scripts have read; see `raft::apply::prepared`.
+        let script_reads = ScriptReads::from_surplus(replies.get(commands));
         replies.truncate(commands);
         let reason = match &replies[..] {
             [first, ..] if is_misplaced(first) => BatchError::Misplaced,
@@ -73,7 +73,7 @@ impl Proposed {
                 return Proposed::Executed {
                     index,
                     replies,
-                    scripts_have_read,
+                    script_reads,
                 };
             }
         };
@@ -130,10 +130,10 @@ mod tests {
 
     #[test]
     fn the_signals_in_released_replies_are_decoded() {
-        let executed = |reply, scripts_have_read| Proposed::Executed {
+        let executed = |reply, have_read: bool| Proposed::Executed {
             index: 7,
             replies: vec![reply],
-            scripts_have_read,
+            script_reads: ScriptReads::from_surplus((!have_read).then_some(&Reply::Null)),
         };
         let skipped = |reason| Proposed::Skipped { index: 7, reason };
         let (full, changed) = (outcome::disk_full, outcome::user_changed);

@@ -1,6 +1,6 @@
 //! Keyspace events and invalidations for all types and databases.
 
-use kvd_tests::{cluster, shared, until};
+use kvd_tests::{Node, cluster, join, shared, until};
 
 use crate::dialogue::Dialogue as _;
 
@@ -98,31 +98,52 @@ fn invalidations_come_per_key_after_replies_and_on_eviction() {
 }
 
 #[test]
-fn a_script_tracks_its_declared_keys_only_if_it_reads() {
+fn a_script_tracks_the_keys_that_it_reads() {
     let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
+    let mut keys = (0..).map(|n| format!("read{n}"));
     for node in &cluster(temp.path(), &["redb"; 2]) {
         let mut client = node.client();
         client.call(&["HELLO", "3"]);
-        client.asks("DBSIZE; CLIENT TRACKING ON", "0; OK");
+        client.asks("EXISTS none; CLIENT TRACKING ON", "0; OK");
         // The first EVAL_RO of a script also caches it.
         for eval in ["EVAL", "EVAL_RO", "EVAL_RO"] {
-            client.asks(
-                &format!(r#"{eval} "redis.call('ping') --{eval}" 1 unread"#),
-                "nil",
-            );
-            client.asks(
-                &format!(r#"{eval} "redis.call('get', 'x') --{eval}" 1 read"#),
-                "nil",
-            );
-            node.client().asks("SET unread 1; DEL unread", "OK; 1");
-            node.client().asks("SET read 1; DEL read", "OK; 1");
-            client.hears("[invalidate [read]]");
-            client.asks("PING", "PONG");
+            let script = format!(r#"{eval} "redis.call('get', ARGV[1]) --{eval}""#);
+            for (requests, replies) in [
+                (format!("{script} 1 declared KEY"), "nil"),
+                (format!("{script} 0 KEY"), "nil"),
+                (
+                    format!("MULTI; {script} 1 declared KEY; EXEC"),
+                    "OK; QUEUED; [nil]",
+                ),
+            ] {
+                let key = keys.next().unwrap();
+                client.asks(&requests.replace("KEY", &key), replies);
+                node.client()
+                    .asks(&format!("MSET declared 1 {key} 1"), "OK");
+                client.hears(&format!("[invalidate [{key}]]"));
+            }
+            let many = "for n = 1, 1100 do redis.call('get', string.rep('k', 1000) .. n) end";
+            client.asks(&format!(r#"{eval} "{many}" 0"#), "nil; [invalidate nil]");
         }
         client.asks(
-            r#"EVAL "redis.call('set', 'k', 1) redis.call('get', 'k') redis.call('del', 'k')" 1 k"#,
+            r#"EVAL "redis.call('set', 'k', 1) redis.call('get', 'k') redis.call('del', 'k')" 0"#,
             "nil; [invalidate [k]]",
         );
     }
+}
+
+#[test]
+fn below_level_10_a_logged_script_tracks_its_declared_keys_if_it_reads() {
+    let (_shared, temp) = (shared(), tempfile::tempdir().unwrap());
+    let mut nodes = [Node::new(temp.path(), "node", "redb").with(&["--max-feature-level=9"])];
+    join(&mut nodes);
+    let (mut client, mut other) = (nodes[0].client(), nodes[0].client());
+    client.call(&["HELLO", "3"]);
+    client.asks("CLIENT TRACKING ON", "OK");
+    client.asks(r#"EVAL "redis.call('ping')" 1 unread"#, "nil");
+    client.asks(r#"EVAL "redis.call('get', 'x')" 1 declared"#, "nil");
+    client.asks(r#"EVAL_RO "redis.call('get', 'read')" 0"#, "nil");
+    other.asks("MSET unread 1 x 1 declared 1 read 1", "OK");
+    client.hears("[invalidate [declared]]; [invalidate [read]]");
 }

@@ -84,6 +84,7 @@ impl ScriptRunner {
                     audience: &audience,
                     access: &access,
                     caller: None,
+                    lists_reads: false,
                 },
                 stamp,
                 allowance,

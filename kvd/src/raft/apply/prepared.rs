@@ -7,6 +7,8 @@
 //!
 //! From feature level 4, a batch with an author ends with one more, empty `SCRIPT.EFFECTS` if none of
 //! its scripts ran a read command. The surplus reply tells the client's node not to track their keys.
+//! From level 10 it always ends with one. Its reply is null, the keys that the scripts have read, or -1
+//! if those are too many.
 //!
 //! The results hold only for the state that they were computed from. That state was committed before
 //! the append, so it is the same in every log, and the entry's index identifies it.

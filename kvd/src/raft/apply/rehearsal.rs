@@ -11,7 +11,7 @@ use kvd_core::command;
 use kvd_core::command::Call;
 use kvd_core::command::replicated::eval::is_interpreted;
 use kvd_core::keyspace::{Databases, Txn};
-use kvd_core::level::OPERATIONS_LEVEL;
+use kvd_core::level::{HISTORY_LEVEL, OPERATIONS_LEVEL};
 use kvd_core::pubsub::Message;
 use kvd_core::resp::Reply;
 use kvd_core::storage::{Stack, Store};
@@ -23,6 +23,7 @@ use super::position::Position;
 use super::precomputed::{Computed, Overlay};
 use super::prepared::{Guard, put_effects, within_once};
 use crate::access::Caller;
+use crate::push::ScriptReads;
 use crate::raft::entry::{Group, GroupBuilder, Rule, Stamp};
 use crate::scripting::{Allowance, Cancellation, Effects, ScriptContext, Scripts};
 
@@ -139,8 +140,9 @@ struct Rewrite {
     /// The bytes that scripts may still add.
     room: usize,
     began: Instant,
-    /// Whether a script ran a read command; `None` before the first script.
-    has_read: Option<bool>,
+    /// `None` before the first script.
+    reads: Option<ScriptReads>,
+    lists_reads: bool,
     /// See [`Effects::has_rolled_back`].
     has_rolled_back: bool,
     unlogged_time: Duration,
@@ -259,7 +261,8 @@ impl Rehearsal<'_> {
             messages: Vec::new(),
             room: self.allowance.bytes.saturating_sub(group.bytes()),
             began: Instant::now(),
-            has_read: None,
+            reads: None,
+            lists_reads: group.author.is_some() && txn.level() >= HISTORY_LEVEL,
             has_rolled_back: false,
             unlogged_time: Duration::ZERO,
         };
@@ -282,13 +285,13 @@ impl Rehearsal<'_> {
         {
             put_effects(&mut rewrite.commands, reply, &[], &[]);
         }
-        if rewrite.has_read == Some(false)
-            && group.author.is_some()
+        if group.author.is_some()
             && txn.level() >= OPERATIONS_LEVEL
+            && let Some(surplus) = (rewrite.reads).and_then(|reads| reads.to_surplus(rewrite.room))
         {
-            put_effects(&mut rewrite.commands, &Reply::Null, &[], &[]);
+            put_effects(&mut rewrite.commands, &surplus, &[], &[]);
             if !has_failed {
-                replies.push(Reply::Null);
+                replies.push(surplus);
             }
         }
         // A batch whose WATCH failed keeps only its preconditions, and fails the same way at apply.
@@ -342,6 +345,7 @@ impl Rehearsal<'_> {
                         },
                         ScriptContext {
                             caller,
+                            lists_reads: rewrite.lists_reads,
                             ..self.context
                         },
                         txn,
@@ -368,7 +372,7 @@ impl Rehearsal<'_> {
         put_effects(&mut rewrite.commands, logged, &effects.encoded, once);
         let used = rewrite.commands.bytes() - before + effects.bytes() - effects.encoded.len();
         rewrite.room = rewrite.room.saturating_sub(used);
-        *rewrite.has_read.get_or_insert(false) |= effects.has_read;
+        rewrite.reads.get_or_insert_default().merge(&effects.reads);
         rewrite.has_rolled_back |= effects.has_rolled_back;
         rewrite.unlogged_time += began.elapsed().saturating_sub(effects.write_time);
         rewrite.messages.extend(effects.messages);

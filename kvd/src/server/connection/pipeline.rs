@@ -242,7 +242,7 @@ impl<S: Host> Connection<S> {
         guard.run(pin!(self.execute_requests(batch))).await?
     }
 
-    /// Whether scripts read is known only afterwards, so a probe covers their keys meanwhile.
+    /// What scripts read is known only afterwards, so a probe covers all keys meanwhile.
     async fn execute_tracked_scripts(&mut self, batch: Batch) -> Result<(), Disconnected> {
         let shared = self.session.shared.clone();
         let probe = self.session.probe_scripts(&shared.host.audience().tracking);

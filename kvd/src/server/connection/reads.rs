@@ -8,7 +8,7 @@ use bytes::Bytes;
 use kvd_core::command::replicated::eval::{ScriptOperation, caching_command};
 use kvd_core::command::{Call, Flags, REPLY_BYTES_MAX};
 use kvd_core::keyspace::{Db, Lookups};
-use kvd_core::level::CACHING_LEVEL;
+use kvd_core::level::{CACHING_LEVEL, Redis};
 use kvd_core::resp::{Protocol, Reply};
 use kvd_core::{command, storage};
 use tokio::time::Instant;
@@ -20,6 +20,7 @@ use super::socket::Disconnected;
 use super::transaction::Watched;
 use crate::access::Caller;
 use crate::node::{ReadLevel, Reading};
+use crate::push::ScriptReads;
 use crate::raft::entry::{GroupBuilder, Rule};
 use crate::scripting::ScriptContext;
 use crate::server::connection::{Connection, Session};
@@ -177,6 +178,7 @@ impl<S: Host> Session<S> {
                 may_block: !inline,
                 lists_misses: self.settings.notify_keyspace_events.has_misses(),
                 may_log: level == ReadLevel::Linearizable,
+                tracks_scripts: self.has_tracked_scripts(),
                 has_cached,
             };
             let outcome = if inline {
@@ -220,7 +222,7 @@ impl<S: Host> Session<S> {
                 }
                 Ok(seen) if seen.aborted => return (requests, Err(BatchError::Aborted)),
                 Ok(seen) => {
-                    self.note_script_reads(seen.script_has_read);
+                    self.note_script_reads(&seen.script_reads);
                     self.shared.metrics.looked_up(seen.lookups);
                     for (db, key) in &seen.missed {
                         self.shared
@@ -267,7 +269,7 @@ struct Seen {
     needs_log: bool,
     /// The reply of the first request has to be spooled.
     needs_worker: bool,
-    script_has_read: bool,
+    script_reads: ScriptReads,
     missed: Vec<(Db, Bytes)>,
     replies: Vec<HeldReply>,
     lookups: Lookups,
@@ -286,6 +288,7 @@ struct ReadOptions {
     /// The script of the first request, or those of the transaction, have been sent to the cache.
     has_cached: bool,
     lists_misses: bool,
+    tracks_scripts: bool,
 }
 
 fn run_reads(
@@ -302,6 +305,7 @@ fn run_reads(
         may_log,
         has_cached,
         lists_misses,
+        tracks_scripts,
     }: ReadOptions,
 ) -> Result<Seen, storage::Error> {
     let view = reading.view().map_err(failed)?;
@@ -345,10 +349,11 @@ fn run_reads(
             scripts_began.get_or_insert_with(Instant::now);
             let context = ScriptContext {
                 caller: caller.as_deref(),
+                lists_reads: tracks_scripts && view.redis() >= Redis::V7_4,
                 ..shared.script_context()
             };
-            let (reply, has_read) = shared.scripts.read(request.spec, &call, context, &view)?;
-            seen.script_has_read |= has_read;
+            let (reply, reads) = shared.scripts.read(request.spec, &call, context, &view)?;
+            seen.script_reads.merge(&reads);
             keep(reply)
         };
         let Some(held) = held else {

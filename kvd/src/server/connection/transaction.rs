@@ -116,7 +116,13 @@ impl<S: Host> Connection<S> {
             .session
             .track_transaction(&shared.host.audience().tracking, &requests);
         let (data, session): (Vec<_>, Vec<_>) = requests.into_iter().partition(in_keyspace);
-        let (data, replies) = match self.session.execute_atomically(data, watched).await {
+        let scripts = (self.session.has_tracked_scripts())
+            .then(|| self.session.probe_scripts(&shared.host.audience().tracking));
+        let executed = self.session.execute_atomically(data, watched).await;
+        if let Some(scripts) = scripts {
+            self.session.settle_scripts(scripts);
+        }
+        let (data, replies) = match executed {
             Ok(executed) => executed,
             Err(reply) => return reply,
         };
@@ -129,7 +135,7 @@ impl<S: Host> Connection<S> {
             } else if is_data && let Some((request, reply)) = data.next() {
                 self.session.feed_monitors(request);
                 if probe.is_some() {
-                    self.session.track_read(request);
+                    self.session.track_probed(request);
                 }
                 all.push(request.shaped(reply, self.session.protocol));
             } else if !is_data && let Some(request) = session.next() {

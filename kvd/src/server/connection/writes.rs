@@ -117,10 +117,10 @@ impl<S: Host> Session<S> {
         let mut replies = match proposed {
             Proposed::Executed {
                 replies,
-                scripts_have_read,
+                script_reads,
                 ..
             } => {
-                self.note_script_reads(scripts_have_read);
+                self.note_script_reads(&script_reads);
                 replies
             }
             Proposed::Skipped { reason, .. } | Proposed::Failed(reason) => return Err(reason),

@@ -9,7 +9,7 @@ use kvd_core::command::{Flags, Spec};
 use kvd_core::level::DATA_TYPES_LEVEL;
 use kvd_core::resp::Reply;
 
-use crate::push::{Inbox, Probe, Reader, Tracking};
+use crate::push::{Inbox, Probe, Reader, ScriptReads, Tracking};
 use crate::server::Host;
 use crate::server::clients::TrackingInfo;
 use crate::server::connection::Session;
@@ -35,14 +35,26 @@ pub(crate) struct TrackingState {
     author: Option<u64>,
     /// CLIENT CACHING applies to the next command.
     caching_flag: bool,
-    scripts: BatchedScripts,
+    /// `None` if the pending batch has no script whose reads are tracked.
+    scripts: Option<BatchedScripts>,
 }
 
-/// The scripts of the pending batch. Their declared keys are tracked if one of them reads.
 #[derive(Default)]
 struct BatchedScripts {
-    keys: Vec<Bytes>,
-    have_read: bool,
+    declared: Vec<Bytes>,
+    reads: ScriptReads,
+}
+
+impl BatchedScripts {
+    fn add(&mut self, request: &Request) {
+        let args = request.args.slices();
+        let keys = request.spec.keys_of(&args).map(Bytes::copy_from_slice);
+        self.declared.extend(keys);
+    }
+}
+
+fn is_script(request: &Request) -> bool {
+    request.spec.has(Flags::INTERPRETED)
 }
 
 impl TrackingState {
@@ -180,7 +192,7 @@ impl<S: Host> Session<S> {
             no_loop: options.no_loop,
             author: names_author.then(|| self.shared.env.random.next()),
             caching_flag: false,
-            scripts: BatchedScripts::default(),
+            scripts: None,
         };
         let reader = Reader {
             inbox: self.entry.inbox.clone(),
@@ -254,63 +266,60 @@ impl<S: Host> Session<S> {
         }
     }
 
-    /// Registers the keys of a read that is about to execute, if they are tracked. A script counts as
-    /// a read of its declared keys.
+    /// Registers the keys of a read that is about to execute, if they are tracked.
     pub(crate) fn track_read(&self, request: &Request) {
-        if let Some(tracking) = &self.tracking
-            && (request.spec.is_read() || request.spec.is_scripting())
-            && tracking.tracks_reads()
-        {
+        if request.spec.is_read() {
+            self.track_keys(request);
+        }
+    }
+
+    fn track_keys(&self, request: &Request) {
+        if self.tracking.as_ref().is_some_and(|it| it.tracks_reads()) {
             let args = request.args.slices();
-            let keys = request.spec.keys_of(&args);
-            self.shared
-                .host
-                .audience()
-                .tracking
-                .note(self.entry.id, keys);
+            let table = &self.shared.host.audience().tracking;
+            table.note(self.entry.id, request.spec.keys_of(&args));
         }
     }
 
     /// As [`Self::track_read`], but the keys of a script wait for [`Self::settle_scripts`].
     pub(crate) fn track_batched(&mut self, request: &Request) {
         match &mut self.tracking {
-            Some(tracking) if request.spec.is_scripting() && tracking.tracks_reads() => {
-                let args = request.args.slices();
-                let keys = request.spec.keys_of(&args).map(Bytes::copy_from_slice);
-                tracking.scripts.keys.extend(keys);
+            Some(tracking) if is_script(request) && tracking.tracks_reads() => {
+                tracking.scripts.get_or_insert_default().add(request);
             }
             _ => self.track_read(request),
         }
     }
 
     pub(crate) fn has_tracked_scripts(&self) -> bool {
-        !self.script_keys().is_empty()
-    }
-
-    fn script_keys(&self) -> &[Bytes] {
-        self.tracking
-            .as_ref()
-            .map_or(&[], |tracking| &tracking.scripts.keys)
+        (self.tracking.as_ref()).is_some_and(|tracking| tracking.scripts.is_some())
     }
 
     pub(crate) fn probe_scripts<'t>(&self, table: &'t Tracking) -> Probe<'t> {
         let author = self.tracking.as_ref().and_then(|tracking| tracking.author);
-        Probe::start(table, self.entry.id, author, self.script_keys().to_vec())
+        Probe::of_scripts(table, self.entry.id, author)
     }
 
-    pub(crate) fn note_script_reads(&mut self, have_read: bool) {
-        if let Some(TrackingState { scripts, .. }) = self.tracking.as_deref_mut() {
-            scripts.have_read |= have_read && !scripts.keys.is_empty();
+    pub(crate) fn note_script_reads(&mut self, reads: &ScriptReads) {
+        if let Some(scripts) = self.tracking.as_mut().and_then(|it| it.scripts.as_mut()) {
+            scripts.reads.merge(reads);
         }
     }
 
-    /// Tracks the keys of the batch's scripts, if one of them has read.
+    /// Tracks the keys that the batch's scripts have read.
     pub(crate) fn settle_scripts(&mut self, probe: Probe<'_>) {
-        if let Some(tracking) = &mut self.tracking
-            && std::mem::take(&mut tracking.scripts).have_read
-        {
-            probe.adopt();
+        let scripts = self.tracking.as_mut().and_then(|it| it.scripts.take());
+        let BatchedScripts {
+            declared,
+            mut reads,
+        } = scripts.unwrap_or_default();
+        if reads.has_overflowed {
+            return probe.give_up();
         }
+        if reads.has_declared {
+            reads.keys.extend(declared);
+        }
+        probe.adopt(reads.keys);
     }
 
     /// Starts tracking the keys of a transaction that is about to execute.
@@ -318,20 +327,35 @@ impl<S: Host> Session<S> {
     /// Keys must be registered before they are read, but a queued CLIENT TRACKING or CACHING takes
     /// effect only after the transaction has succeeded. A [`Probe`] covers the gap in that case.
     pub(crate) fn track_transaction<'t>(
-        &self,
+        &mut self,
         table: &'t Tracking,
         requests: &[Request],
     ) -> Option<Probe<'t>> {
         let mut specs = requests.iter().map(|request| request.spec);
         if !specs.any(|spec| spec.has(Flags::TRACKING_CONTROL)) {
-            requests.iter().for_each(|request| self.track_read(request));
+            requests
+                .iter()
+                .for_each(|request| self.track_batched(request));
             return None;
+        }
+        if let Some(tracking) = self.tracking.as_mut().filter(|it| !it.broadcast) {
+            for script in requests.iter().filter(|request| is_script(request)) {
+                tracking.scripts.get_or_insert_default().add(script);
+            }
         }
         let keys = requests.iter().flat_map(|Request { spec, args, .. }| {
             let positions = spec.all_key_positions(&args.slices());
             positions.map(|position| Bytes::copy_from_slice(&args[position]))
         });
-        Some(Probe::start(table, self.entry.id, None, keys.collect()))
+        Some(Probe::of_keys(table, self.entry.id, keys.collect()))
+    }
+
+    /// Registers the keys of a request that has run under the probe of [`Self::track_transaction`]. A
+    /// script counts as a read of its declared keys, since tracking may have been off while it ran.
+    pub(crate) fn track_probed(&self, request: &Request) {
+        if request.spec.is_read() || is_script(request) {
+            self.track_keys(request);
+        }
     }
 
     /// CLIENT GETREDIR.

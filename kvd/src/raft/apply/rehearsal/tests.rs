@@ -25,6 +25,7 @@ fn rehearsing<T>(control: &Control, entry_bytes: usize, run: impl FnOnce(Rehears
             audience: &Default::default(),
             access: &Default::default(),
             caller: None,
+            lists_reads: false,
         },
         stamp: stamp(),
         allowance: Allowance {
