@@ -1,7 +1,6 @@
 //! `kvd shard add`, and the shards of `kvd dev`.
 
-use std::io::{self, IsTerminal as _, Read as _, Write as _};
-use std::net::{Shutdown, TcpStream, ToSocketAddrs as _};
+use std::io::{self, IsTerminal as _, Write as _};
 
 use kvd::exit;
 use kvd::metrics::shards::{ShardStatus, ShardsStatus};
@@ -9,10 +8,11 @@ use kvd::metrics::shards::{ShardStatus, ShardsStatus};
 use super::goal::Goal;
 use super::link::{Link, host_and_port};
 use super::mover::Mover;
+use super::probe::is_client_port;
 use super::shards::Shards;
 use super::{GRACE, PATIENCE, PaceFlags};
 use crate::client::retry::{catch_signals, retry};
-use crate::client::{Cause, Endpoint, PING_TIME, SlotSet, text};
+use crate::client::{Cause, Endpoint, SlotSet, text};
 use crate::output::{self, printable, say};
 use crate::{Failed, Result};
 
@@ -161,24 +161,13 @@ fn raft_address(seed: &Endpoint, addr: &str) -> Result<String> {
         return Ok(addr.to_owned());
     }
     let mut new = Link::to_outsider(seed, addr)?;
-    Ok(retry(GRACE, || new.describe())?.1)
-}
-
-/// Sends less than the length field of a peer's frame, and hangs up. A Raft port takes that for a
-/// lost connection and logs nothing, whereas a client port answers. A port that is out of reach from
-/// here may still be within the shards' reach.
-pub(super) fn is_client_port(addr: &str) -> bool {
-    let probe = |addr| {
-        let mut socket = TcpStream::connect_timeout(&addr, PING_TIME)?;
-        socket.set_read_timeout(Some(PING_TIME))?;
-        socket.write_all(b"?\n")?;
-        socket.shutdown(Shutdown::Write)?;
-        socket.read(&mut [0; 256])
-    };
-    let mut addrs = addr.to_socket_addrs().into_iter().flatten();
-    addrs
-        .find_map(|addr| probe(addr).ok())
-        .is_some_and(|bytes| bytes > 0)
+    let described = retry(GRACE, || new.describe()).map_err(|error| match error.cause {
+        Cause::Login | Cause::Forbidden => error.with_hint(Some(
+            "give the Raft address of the new cluster, which needs no login, or a URL with its login",
+        )),
+        _ => error,
+    });
+    Ok(described?.1)
 }
 
 /// Asks on a terminal. A script has said what it wants by running the command.

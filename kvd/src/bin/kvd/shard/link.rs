@@ -8,7 +8,8 @@ use kvd_core::address;
 use kvd_core::resp::Reply;
 use serde::de::DeserializeOwned;
 
-use crate::client::{Cause, Cluster, Endpoint, integer};
+use super::probe::is_plain_port;
+use crate::client::{Cause, Cluster, Endpoint, PING_TIME, field, integer, text};
 use crate::{Failed, Result};
 
 pub(super) struct Link {
@@ -16,6 +17,9 @@ pub(super) struct Link {
     name: String,
     /// `None` if no member has the user's kind of port.
     cluster: Option<Cluster>,
+    members: Vec<Endpoint>,
+    /// The node whose `requirepass` is tried if the members refuse the login.
+    sponsor: Option<Endpoint>,
 }
 
 impl Link {
@@ -37,22 +41,51 @@ impl Link {
             cluster.may_skip_login = may_skip_login;
             cluster
         });
-        let name = name.to_owned();
-        Link { name, cluster }
+        Link {
+            name: name.to_owned(),
+            cluster,
+            members: members.to_vec(),
+            sponsor: None,
+        }
+    }
+
+    /// For a cluster that may lack the users of `seed`. All shards have the same `requirepass`, and
+    /// it is the password of `default` until that user is changed.
+    pub(super) fn or_requirepass_of(mut self, seed: &Endpoint) -> Self {
+        self.sponsor = Some(seed.clone());
+        self
+    }
+
+    /// Returns whether the members are now tried with the sponsor's `requirepass` too.
+    fn add_requirepass(&mut self) -> bool {
+        let ask =
+            |node: Endpoint| (node.connect(PING_TIME)?).call(&["CONFIG", "GET", "requirepass"]);
+        let reply = self.sponsor.take().and_then(|node| ask(node).ok());
+        let password = reply.map(|reply| text(field(&reply, "requirepass")));
+        let Some(password) = password.filter(|password| !password.is_empty()) else {
+            return false;
+        };
+        let login = Endpoint::new(&self.name).or_login(None, Some(&password));
+        let further = self.members.iter().map(|it| it.with_login_of(&login));
+        *self = Link::new(&self.name, further.chain(self.members.clone()).collect());
+        true
     }
 
     /// To a cluster outside the shards. What `HOST:PORT` or a URL does not say is as for `seed`.
     pub(super) fn to_outsider(seed: &Endpoint, addr: &str) -> Result<Self> {
         if !addr.contains("://") {
-            return Ok(Link::new(addr, vec![seed.at(host_and_port(addr)?)]));
+            let member = seed.at(host_and_port(addr)?);
+            return Ok(Link::new(addr, vec![member]).or_requirepass_of(seed));
         }
         let url = Endpoint::from_url(addr).map_err(|error| Failed::line(exit::USAGE, error))?;
         let like_seed = seed.at(url.addr());
-        let members = match url.is_tls() == seed.is_tls() {
+        // A TLS port must never get a password in plain text.
+        let is_tls = url.is_tls() || seed.is_tls() && !is_plain_port(url.addr());
+        let members = match is_tls == seed.is_tls() {
             true => vec![like_seed.with_login_of(&url), like_seed],
             false => vec![url.clone(), url.with_login_of(seed)],
         };
-        Ok(Link::new(url.addr(), members))
+        Ok(Link::new(url.addr(), members).or_requirepass_of(seed))
     }
 
     pub(super) fn name(&self) -> &str {
@@ -65,7 +98,16 @@ impl Link {
     }
 
     /// Sends a command once. An error reply is an error.
-    pub(super) fn call(&mut self, args: &[&str]) -> Result<Reply> {
+    pub(super) fn call(&mut self, args: &[impl AsRef<[u8]>]) -> Result<Reply> {
+        match self.call_once(args) {
+            Err(failed) if failed.cause == Cause::Login && self.add_requirepass() => {
+                self.call_once(args)
+            }
+            reply => reply,
+        }
+    }
+
+    fn call_once(&mut self, args: &[impl AsRef<[u8]>]) -> Result<Reply> {
         let name = &self.name;
         let Some(cluster) = &mut self.cluster else {
             return Err(

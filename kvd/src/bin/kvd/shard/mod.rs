@@ -9,6 +9,7 @@ mod link;
 mod list;
 mod mover;
 mod plan;
+mod probe;
 mod remove;
 mod replace;
 pub(crate) mod reservation;

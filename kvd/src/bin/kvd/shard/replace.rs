@@ -5,10 +5,10 @@ use kvd_core::keyspace::transfer::Size;
 use kvd_core::resp::Reply;
 use kvd_core::shards::parse_ranges;
 
-use super::add::is_client_port;
 use super::goal::CLAIM_HINT;
 use super::link::{Link, unexpected};
 use super::mover::{measure, show};
+use super::probe::is_client_port;
 use super::shards::Shards;
 use super::{GRACE, PATIENCE};
 use crate::client::retry::retry;
