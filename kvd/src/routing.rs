@@ -121,6 +121,22 @@ wire_struct!(Report {
     fingerprint
 });
 
+/// A member's users and functions, in a form that shards can compare.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Digests {
+    pub(crate) users: u128,
+    /// A client must log in to use keys.
+    pub(crate) needs_login: bool,
+    /// `None` until the member has read them.
+    pub(crate) libraries: Option<u128>,
+}
+
+wire_struct!(Digests {
+    users,
+    needs_login,
+    libraries
+});
+
 #[derive(Debug, Clone)]
 pub(crate) struct Sighting {
     pub(crate) report: Report,
@@ -128,6 +144,8 @@ pub(crate) struct Sighting {
     pub(crate) is_reachable: bool,
     /// Why it serves no keys, by the latest answer.
     pub(crate) fence: Option<String>,
+    /// Of the latest answer; `None` from 0.3.0.
+    pub(crate) digests: Option<Digests>,
 }
 
 impl Routing {
@@ -246,7 +264,13 @@ impl Routing {
     }
 
     /// Records a shard's answer, or that it gave none.
-    pub(crate) fn record(&self, shard: &Shard, report: Option<Report>, fence: Option<String>) {
+    pub(crate) fn record(
+        &self,
+        shard: &Shard,
+        report: Option<Report>,
+        fence: Option<String>,
+        digests: Option<Digests>,
+    ) {
         let is_reachable = report.is_some();
         let report = report.or_else(|| Some(self.sighting(shard)?.report));
         let report = report.unwrap_or(Report {
@@ -257,6 +281,7 @@ impl Routing {
             report,
             is_reachable,
             fence,
+            digests,
         };
         self.sightings().insert(shard.id, sighting);
     }

@@ -77,6 +77,11 @@ impl Definitions {
         Ok(definitions)
     }
 
+    /// The stored value of the users.
+    pub fn users(&self) -> Option<&Bytes> {
+        self.users.as_ref()
+    }
+
     pub(super) fn install(&self, txn: &mut Txn<'_>) -> Outcome {
         if let Some(theirs) = &self.users {
             let own = txn.view().system(USERS_KEY)?.unwrap_or_default();

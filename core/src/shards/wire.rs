@@ -241,15 +241,31 @@ wire_struct!(Addition {
     name,
     is_check
 });
-wire_struct!(MoveRequest {
-    range,
-    to,
-    bytes_max,
-    is_forced,
-    token,
-    is_check
-});
 wire_enum!(Writes { 1 => Keep, 2 => Discard });
+
+impl Wire for MoveRequest {
+    fn put(&self, out: &mut Vec<u8>) {
+        self.range.put(out);
+        self.to.put(out);
+        self.bytes_max.put(out);
+        self.is_forced.put(out);
+        self.token.put(out);
+        self.is_check.put(out);
+        Appended(self.may_drop_login.then_some(true)).put(out);
+    }
+
+    fn take(input: &mut &[u8]) -> Option<Self> {
+        Some(MoveRequest {
+            range: Wire::take(input)?,
+            to: Wire::take(input)?,
+            bytes_max: Wire::take(input)?,
+            is_forced: Wire::take(input)?,
+            token: Wire::take(input)?,
+            is_check: Wire::take(input)?,
+            may_drop_login: Appended::take(input)?.0.unwrap_or(false),
+        })
+    }
+}
 
 impl Wire for Replacement {
     fn put(&self, out: &mut Vec<u8>) {

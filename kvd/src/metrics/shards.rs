@@ -21,7 +21,7 @@ pub struct ShardsStatus {
     pub shards: Vec<ShardStatus>,
 }
 
-#[derive(Debug, Clone, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub struct ShardStatus {
     pub name: String,
     pub cluster_id: String,
@@ -38,6 +38,16 @@ pub struct ShardStatus {
     pub keys: Option<u64>,
     pub moving: Option<MoveStatus>,
     pub members: Vec<ShardMember>,
+    /// Whether a client must log in to use keys. This and the following fields are `None` if it is
+    /// down or runs 0.3.0.
+    #[serde(default)]
+    pub needs_login: Option<bool>,
+    /// The first listed shard with the same users, which may be itself.
+    #[serde(default)]
+    pub users_as: Option<String>,
+    /// The same for the function libraries.
+    #[serde(default)]
+    pub functions_as: Option<String>,
 }
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -105,6 +115,31 @@ impl ShardsStatus {
         moves.into_iter().map(|(moving, _)| moving).collect()
     }
 
+    /// How the users and functions of the shards are known to differ.
+    pub fn differences(&self) -> Vec<String> {
+        let mut found = Vec::new();
+        if let Some(guarded) = self.shards.iter().find(|it| it.needs_login == Some(true)) {
+            let open = self
+                .shards
+                .iter()
+                .filter(|it| it.needs_login == Some(false));
+            found.extend(
+                open.map(|it| format!("{} needs no login, unlike {}", it.name, guarded.name)),
+            );
+        }
+        found.extend(self.unlike("users", |shard| shard.users_as.as_deref()));
+        found.extend(self.unlike("functions", |shard| shard.functions_as.as_deref()));
+        found
+    }
+
+    fn unlike(&self, what: &str, group: fn(&ShardStatus) -> Option<&str>) -> Option<String> {
+        let first = self.shards.iter().find_map(group)?;
+        let others =
+            (self.shards.iter()).filter(|shard| group(shard).is_some_and(|it| it != first));
+        let names = Vec::from_iter(others.map(|shard| &*shard.name)).join(", ");
+        (!names.is_empty()).then(|| format!("the {what} of {names} differ from those of {first}"))
+    }
+
     /// What makes the cluster degraded, beside the members of the node's own shard.
     pub(crate) fn problems(&self) -> Vec<String> {
         if let Some(fence) = &self.fenced {
@@ -132,6 +167,7 @@ impl ShardsStatus {
                 count => problems.push(format!("{name} has lost {count} slots")),
             }
         }
+        problems.extend(self.differences());
         problems
     }
 }
@@ -181,20 +217,14 @@ mod tests {
     fn a_move_is_listed_once_and_not_from_an_old_answer() {
         let shard = |name: &str, phase: &str| ShardStatus {
             name: name.to_owned(),
-            cluster_id: String::new(),
-            slots: Vec::new(),
-            lost_slots: Vec::new(),
             reachable: true,
-            fenced: None,
-            leader: None,
-            keys: None,
             moving: Some(MoveStatus {
                 from: "b".to_owned(),
                 to: "a".to_owned(),
                 slots: [5, 9],
                 phase: phase.to_owned(),
             }),
-            members: Vec::new(),
+            ..ShardStatus::default()
         };
         let mut status = ShardsStatus {
             sharded: true,

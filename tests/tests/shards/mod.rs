@@ -11,6 +11,7 @@ mod moves;
 mod ownership;
 mod removal;
 mod replacement;
+mod users;
 
 use kvd::keyspace::slot;
 use kvd::resp::Reply;

@@ -51,7 +51,7 @@ const SUBCOMMANDS: &[Spec] = &[
     .complexity("O(N) with N keys in the slots"),
     row(
         ("shard|move", -5, |args| parsed(move_slots(args))),
-        "first last shard [BYTES bytes] [FORCE] [TOKEN token] [CHECK]",
+        "first last shard [BYTES bytes] [FORCE] [NOLOGIN] [TOKEN token] [CHECK]",
         "Moves the first slots of a range, as many as take about 100 ms, to another shard",
     )
     .complexity("O(N) with N bytes in the moved slots"),
@@ -176,6 +176,8 @@ pub struct MoveRequest {
     pub bytes_max: Option<u64>,
     /// Moves a slot even if its writers may be held for too long.
     pub is_forced: bool,
+    /// Moves the slots even if the target needs no login and the source does.
+    pub may_drop_login: bool,
     pub token: Option<String>,
     /// Only check that the target would take slots, and has room for `bytes_max`.
     pub is_check: bool,
@@ -286,6 +288,7 @@ fn move_slots(args: &[&[u8]]) -> Result<Request, Reply> {
         to: name(args[4])?,
         bytes_max: None,
         is_forced: false,
+        may_drop_login: false,
         token: None,
         is_check: false,
     };
@@ -294,6 +297,7 @@ fn move_slots(args: &[&[u8]]) -> Result<Request, Reply> {
         match &*option.to_ascii_uppercase() {
             b"BYTES" => request.bytes_max = Some(count(take::<1>(&mut rest)?[0])?),
             b"FORCE" => request.is_forced = true,
+            b"NOLOGIN" => request.may_drop_login = true,
             b"CHECK" => request.is_check = true,
             b"TOKEN" => request.token = Some(name(take::<1>(&mut rest)?[0])?),
             _ => return Err(syntax_error()),

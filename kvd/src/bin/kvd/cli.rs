@@ -162,14 +162,20 @@ pub(crate) fn parse() -> Result<Invocation, Failed> {
             .take_redis_arguments(args, DataDir::exists)
             .map_err(usage)?;
     }
-    let mut args = config::rewrite_arguments(args);
-    let also_directory = bare_words::attach_switch_values(&mut args, &definition);
+    let (typed, mut args) = (args.clone(), config::rewrite_arguments(args));
+    // `kvd shard` has none of a node's switches, and its last words must keep their number.
+    let also_directory = (args.get(1).is_none_or(|word| word != "shard"))
+        .then(|| bare_words::attach_switch_values(&mut args, &definition))
+        .flatten();
     let matches = definition
         .try_get_matches_from(&args)
         .map_err(|error| rejected(&error, &args))?;
     if matches.subcommand().is_some() {
-        let command =
+        let mut command =
             Command::from_arg_matches(&matches).map_err(|error| rejected(&error, &args))?;
+        if let Command::Shard(flags) = &mut command {
+            flags.restore_words(&typed);
+        }
         return Ok(Invocation::Command(Box::new(command)));
     }
     sources.read_flags(&matches).map_err(usage)?;

@@ -78,7 +78,7 @@ impl ShardNode {
             members: new.members,
         };
         map.learn_shard(&shard);
-        self.routing().record(&shard, Some(new.report), None);
+        self.routing().record(&shard, Some(new.report), None, None);
         let enlist = Step::Enlist(shard.id, map.clone(), self.read(Definitions::read).await?);
         let enlisted = self.send(&shard, enlist, None, self.core.settings.write_timeout);
         enlisted.await.map_err(|error| match error.error_prefix() {

@@ -97,6 +97,7 @@ impl ShardPort {
                     .map(|it| reason(it).into()),
                 has_heard_all: self.shard.routing().has_heard_all(),
                 stock,
+                digests: self.shard.digests(),
             })),
         })
     }
@@ -141,6 +142,7 @@ impl ShardNode {
     pub(super) async fn capacity(&self, time_ms: u64) -> Outcome<Capacity> {
         let read = self.read(|view| Ok((libraries_digest(view)?, shards::is_importing(view)?)));
         let (libraries, is_importing) = read.await?;
+        self.note_libraries(libraries);
         let (limits, disk) = (self.core.settings.limits.keyspace(), &self.core.disk);
         Ok(Capacity {
             level: self.core.feature_level().into(),

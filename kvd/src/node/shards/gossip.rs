@@ -54,7 +54,10 @@ impl ShardNode {
                     let shard = shard.clone();
                     asking.push(async move {
                         match shard.cluster == self.core.cluster {
-                            true => drop(self.announce().await),
+                            true => {
+                                drop(self.announce().await);
+                                self.read_libraries().await;
+                            }
                             false => self.visit(&shard).await,
                         }
                         shard.id

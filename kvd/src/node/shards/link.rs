@@ -20,7 +20,7 @@ use tokio::time::{Instant, sleep, timeout_at};
 use super::{Outcome, RETRY_AFTER, ShardNode, reason, refusal};
 use crate::node::peer::{Request, Response};
 use crate::raft::transport::{CallError, RefusalCode};
-use crate::routing::Report;
+use crate::routing::{Digests, Report};
 
 /// The least speed of a copy that is assumed, in cost per second.
 pub(super) const RATE_MIN: u64 = 1 << 20;
@@ -84,6 +84,7 @@ pub(super) struct Standing {
     pub(super) has_heard_all: bool,
     /// With the contents: what a copy brings, or the doubted slots of a shard that serves.
     pub(super) stock: Option<Stock>,
+    pub(super) digests: Digests,
 }
 
 impl Description {
@@ -188,7 +189,8 @@ wire_struct!(Standing {
     level,
     fence,
     has_heard_all,
-    stock
+    stock,
+    digests
 });
 wire_struct!(Capacity {
     level,
@@ -324,7 +326,8 @@ impl ShardNode {
         let report = best.as_ref().ok().map(|answer| answer.report.clone());
         let standing = best.as_ref().ok().and_then(|it| it.standing.0.as_ref());
         let fence = standing.and_then(|it| it.fence.clone());
-        self.routing().record(shard, report, fence);
+        let digests = standing.map(|it| it.digests);
+        self.routing().record(shard, report, fence, digests);
         // While the shard has a member left, that member deals with one on an empty disk.
         if !best.as_ref().is_ok_and(|answer| answer.place.is_some()) {
             let strangers = std::mem::take(&mut *strangers.lock().expect("no panic while held"));

@@ -5,6 +5,7 @@
 
 mod admin;
 mod answer;
+mod digests;
 mod gossip;
 mod link;
 mod mover;
@@ -15,7 +16,7 @@ mod status;
 mod survey;
 mod witness;
 
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use kvd_core::command::Failure;
@@ -25,6 +26,7 @@ use kvd_core::shards::wire::Wire as _;
 use kvd_core::shards::{Chunk, Copier, Member, Step};
 use tokio::time::{Instant, timeout};
 
+use self::digests::DigestCache;
 pub(super) use self::link::fuzz_calls;
 pub(super) use self::mover::Mover;
 pub(super) use self::port::ShardPort;
@@ -74,6 +76,7 @@ pub(super) struct ShardNode {
     routing: Arc<Routing>,
     access: Arc<Access>,
     addrs: Arc<ClientAddrs>,
+    digests: Mutex<DigestCache>,
 }
 
 impl ShardNode {
@@ -94,6 +97,7 @@ impl ShardNode {
             routing,
             access,
             addrs,
+            digests: Mutex::default(),
         }
     }
 

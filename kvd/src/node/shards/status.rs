@@ -7,7 +7,7 @@ use kvd_core::shards::{Map, Shard};
 use super::link::{Depth, Question};
 use super::{ShardPort, reason};
 use crate::metrics::shards::{MoveStatus, ShardMember, ShardStatus, ShardsStatus, Slots};
-use crate::routing::{Report, Sighting};
+use crate::routing::{Digests, Report, Sighting};
 
 /// The name that a cluster gets when a second shard is added.
 pub(super) const FIRST_NAME: &str = "shard0";
@@ -36,6 +36,7 @@ impl ShardPort {
             )
             .await;
         }
+        self.shard.read_libraries().await;
         let down = self.core.leaders_absent(&self.core.status()).await;
         let report = self.report();
         self.status(Report {
@@ -83,6 +84,7 @@ impl ShardPort {
                     report: report.clone(),
                     is_reachable: true,
                     fence: fenced.clone(),
+                    digests: Some(self.shard.digests()),
                 };
                 describe(map, &current, Some(sighting))
             }
@@ -90,7 +92,7 @@ impl ShardPort {
         };
         let mut shards = Vec::from_iter(map.live().map(describe));
         // So that shard10 follows shard9.
-        shards.sort_by_cached_key(|shard| {
+        shards.sort_by_cached_key(|(shard, _)| {
             let stem = shard.name.trim_end_matches(|c: char| c.is_ascii_digit());
             (stem.to_owned(), shard.name.len(), shard.name.clone())
         });
@@ -98,16 +100,36 @@ impl ShardPort {
             sharded: table.as_ref().is_some_and(|table| table.state.is_shared()),
             own: own.name.clone(),
             fenced,
-            shards,
+            shards: compared(&shards),
         }
     }
+}
+
+/// Says which shards are alike. The digests stay here, since they would let a reader test passwords.
+fn compared(shards: &[(ShardStatus, Option<Digests>)]) -> Vec<ShardStatus> {
+    let first_like = |own: Option<Digests>, part: fn(Digests) -> Option<u128>| {
+        let own = own.and_then(part)?;
+        let first = shards.iter().find(|it| it.1.and_then(part) == Some(own))?;
+        Some(first.0.name.clone())
+    };
+    Vec::from_iter(shards.iter().map(|(shard, digests)| ShardStatus {
+        needs_login: digests.map(|it| it.needs_login),
+        users_as: first_like(*digests, |it| Some(it.users)),
+        functions_as: first_like(*digests, |it| it.libraries),
+        ..shard.clone()
+    }))
 }
 
 fn slots(range: SlotRange) -> Slots {
     [range.first, range.last]
 }
 
-fn describe(map: &Map, shard: &Shard, sighting: Option<Sighting>) -> ShardStatus {
+fn describe(
+    map: &Map,
+    shard: &Shard,
+    sighting: Option<Sighting>,
+) -> (ShardStatus, Option<Digests>) {
+    let digests = sighting.as_ref().and_then(|it| it.digests);
     let reachable = sighting.as_ref().is_some_and(|it| it.is_reachable);
     let (report, fenced) = sighting.map(|it| (it.report, it.fence)).unwrap_or_default();
     let ranges = |lost| {
@@ -140,7 +162,7 @@ fn describe(map: &Map, shard: &Shard, sighting: Option<Sighting>) -> ShardStatus
         down: !reachable || report.down.contains(&member.id),
     }));
     members.sort_by(|a, b| a.name.cmp(&b.name));
-    ShardStatus {
+    let status = ShardStatus {
         name: shard.name.clone(),
         cluster_id: format!("{:032x}", shard.cluster),
         slots: ranges(false),
@@ -151,5 +173,7 @@ fn describe(map: &Map, shard: &Shard, sighting: Option<Sighting>) -> ShardStatus
         keys: report.keys,
         moving,
         members,
-    }
+        ..ShardStatus::default()
+    };
+    (status, digests)
 }

@@ -27,6 +27,7 @@ impl<S: Host> Session<S> {
                 to,
                 bytes_max: None,
                 is_forced: true,
+                may_drop_login: false,
                 token: None,
                 is_check: false,
             },

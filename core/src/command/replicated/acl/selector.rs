@@ -146,6 +146,13 @@ impl Selector {
         self.all_keys && self.all_channels && self.commands.allows_all()
     }
 
+    /// Whether it allows some command on some key.
+    pub(super) fn reaches_keys(&self) -> bool {
+        let is_allowed =
+            |spec: &Spec| (spec.is_read() || spec.is_write()) && self.commands.allows(spec, None);
+        (self.all_keys || !self.keys.is_empty()) && crate::command::all().any(is_allowed)
+    }
+
     /// The rules that recreate it.
     pub(super) fn rules(&self) -> Vec<Vec<u8>> {
         let reset = Vec::from_iter((!self.all_channels).then(|| b"resetchannels".to_vec()));

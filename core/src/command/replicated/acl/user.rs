@@ -121,6 +121,19 @@ impl User {
         self.enabled && self.nopass
     }
 
+    /// Whether it can use keys without a password.
+    pub fn exposes_keys(&self) -> bool {
+        self.is_open() && self.all_selectors().any(Selector::reaches_keys)
+    }
+
+    /// Its rules in a form that is equal for users with the same passwords and permissions.
+    pub fn essence(&self) -> Vec<Vec<u8>> {
+        let mut user = self.clone();
+        user.passwords.sort_by(|a, b| a.0.cmp(&b.0));
+        user.payload_flag = None;
+        user.rules()
+    }
+
     pub fn is_unrestricted(&self) -> bool {
         self.root.is_unrestricted()
     }

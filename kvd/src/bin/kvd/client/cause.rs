@@ -34,6 +34,8 @@ pub(crate) enum Cause {
     KeyExists,
     /// The source of a move does not own the slot.
     NotOwner,
+    /// The target of a move needs no login, and its source does.
+    DropsLogin,
     /// A cluster to be added is still electing a leader, or raising its feature level.
     NotReady,
     /// A backup of all shards holds up the moves.
@@ -57,6 +59,11 @@ const TEXTS: &[(&str, &str, Cause)] = &[
     ("CLUSTERDOWN", "has been replaced", Cause::Fenced),
     ("TRYAGAIN", PAUSED, Cause::Paused),
     ("ERR", "does not own slot", Cause::NotOwner),
+    (
+        "ERR",
+        "needs no login, unlike the source",
+        Cause::DropsLogin,
+    ),
     ("ERR", "it has no quorum", Cause::NotReady),
     ("ERR", "its feature level is", Cause::NotReady),
     ("ERR", "ERR slots are being moved", Cause::SlotsMoving),

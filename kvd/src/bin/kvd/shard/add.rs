@@ -189,13 +189,8 @@ fn imagined(name: String) -> ShardStatus {
     ShardStatus {
         leader: Some(name.clone()),
         name,
-        cluster_id: String::new(),
-        slots: Vec::new(),
-        lost_slots: Vec::new(),
         reachable: true,
-        fenced: None,
         keys: Some(0),
-        moving: None,
-        members: Vec::new(),
+        ..ShardStatus::default()
     }
 }

@@ -5,6 +5,7 @@ use kvd_core::keyspace::SlotRange;
 
 use super::goal::CLAIM_HINT;
 use super::shards::Shards;
+use super::users::ALIGN_HINT;
 use crate::Result;
 use crate::client::{Endpoint, SlotSet};
 use crate::output::{self, printable, say};
@@ -28,8 +29,8 @@ pub(super) fn list(seed: &Endpoint, json: bool) -> Result {
     Ok(())
 }
 
-/// A table of the shards, then a line for each move, each shard's lost slots and each other shard's
-/// fence. There is no final newline.
+/// A table of the shards, then a line for each move, each shard's lost slots, each other shard's
+/// fence and each difference of users or functions. There is no final newline.
 pub(crate) fn render(status: &ShardsStatus) -> String {
     let rows = status.shards.iter().map(|shard| row(status, shard));
     let mut lines = vec![output::table(HEADINGS, rows)];
@@ -42,6 +43,20 @@ pub(crate) fn render(status: &ShardsStatus) -> String {
     for shard in status.shards.iter().filter(|it| it.name != status.own) {
         let fence = shard.fenced.iter();
         lines.extend(fence.map(|it| printable(&format!("{} is fenced: {it}", shard.name))));
+    }
+    let differences = status.differences();
+    lines.extend(differences.iter().map(|it| printable(it)));
+    if !differences.is_empty() {
+        lines.push(ALIGN_HINT.to_owned());
+    }
+    let unknown =
+        (status.shards.iter()).filter(|it| status.sharded && it.reachable && it.users_as.is_none());
+    let unknown = Vec::from_iter(unknown.map(|shard| &*shard.name)).join(", ");
+    if !unknown.is_empty() {
+        lines.push(printable(&format!(
+            "the users and functions of {unknown} are not compared, since 0.3.0 does not report them; \
+             `kvd shard align --from SHARD --dry-run` compares them"
+        )));
     }
     lines.join("\n")
 }

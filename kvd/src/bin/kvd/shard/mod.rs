@@ -4,6 +4,8 @@
 //! repeated, so it can be interrupted at any point and run again.
 
 mod add;
+mod align;
+mod call;
 mod goal;
 mod link;
 mod list;
@@ -15,6 +17,7 @@ mod replace;
 pub(crate) mod reservation;
 mod shards;
 mod throttle;
+mod users;
 
 use std::ffi::OsString;
 use std::time::Duration;
@@ -95,6 +98,19 @@ enum ShardCommand {
         /// Slots and ranges, such as 0-99,500 [default: all lost slots]
         slots: Vec<SlotSet>,
     },
+    /// Send one command to every shard, such as ACL SETUSER or FUNCTION LOAD
+    Call {
+        /// The command and its arguments. All flags must come before it
+        #[arg(
+            required = true,
+            trailing_var_arg = true,
+            allow_hyphen_values = true,
+            value_name = "COMMAND"
+        )]
+        words: Vec<OsString>,
+    },
+    /// Give every shard the users and functions of one, and delete any others
+    Align(align::AlignFlags),
 }
 
 #[derive(Debug, clap::Args)]
@@ -127,6 +143,9 @@ struct PaceFlags {
     /// Also move slots that are so large that their writers get TRYAGAIN meanwhile
     #[arg(long)]
     force: bool,
+    /// Also move slots from a shard that needs a login to one that needs none
+    #[arg(long)]
+    allow_no_login: bool,
 }
 
 /// `kvd shard`.
@@ -146,6 +165,18 @@ pub(crate) fn run(flags: &ShardFlags) -> Result<(), Failed> {
         ShardCommand::Remove { shard, pace } => remove::remove(&seed, shard, *pace, is_dry),
         ShardCommand::Replace(replace) => replace::replace(&seed, replace, is_dry),
         ShardCommand::Claim { slots } => replace::claim(&seed, slots, is_dry),
+        ShardCommand::Call { words } => call::call(&seed, words, is_dry),
+        ShardCommand::Align(align) => align::align(&seed, align, is_dry),
+    }
+}
+
+impl ShardFlags {
+    /// Takes the command of `call` from the arguments as they were typed, since the parser has
+    /// rewritten a rule such as `-flushall` as a flag.
+    pub(crate) fn restore_words(&mut self, typed: &[OsString]) {
+        if let ShardCommand::Call { words } = &mut self.command {
+            *words = typed[typed.len() - words.len()..].to_vec();
+        }
     }
 }
 

@@ -1,7 +1,7 @@
 //! Measures a plan, prints it, and moves its slots step by step.
 
-use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use indicatif::{HumanBytes, ProgressBar};
@@ -17,6 +17,7 @@ use super::plan::Transfer;
 use super::reservation::Reservation;
 use super::shards::Shards;
 use super::throttle::Throttle;
+use super::users::{self, DROP_HINT};
 use super::{GRACE, PATIENCE, PaceFlags};
 use crate::Result;
 use crate::client::retry::{check_stop, persist, retry, wait_until};
@@ -30,6 +31,7 @@ const PAUSE_POLL: Duration = Duration::from_millis(100);
 
 pub(super) struct Mover {
     is_forced: bool,
+    may_drop_login: bool,
     throttle: Throttle,
     is_dry: bool,
     /// Prints nothing.
@@ -46,6 +48,7 @@ impl Mover {
     pub(super) fn new(pace: PaceFlags, is_dry: bool) -> Self {
         Mover {
             is_forced: pace.force,
+            may_drop_login: pace.allow_no_login,
             throttle: Throttle::new(pace.rate),
             is_dry,
             is_quiet: false,
@@ -69,6 +72,7 @@ impl Mover {
             shards.refresh_at_rest()?;
             self.measure(shards, &goal)
         })?;
+        self.compare_users(shards, &plan)?;
         self.print(shards, &plan);
         if plan.is_empty() {
             return Ok(());
@@ -92,6 +96,7 @@ impl Mover {
     /// Prints the plan for the status as it is.
     pub(super) fn preview(&mut self, shards: &mut Shards, goal: &Goal) -> Result {
         let plan = retry(GRACE, || self.measure(shards, goal))?;
+        self.compare_users(shards, &plan)?;
         self.print(shards, &plan);
         Ok(())
     }
@@ -118,9 +123,18 @@ impl Mover {
                 plan.push((transfer, size));
             }
             if self.large.len() == known {
-                return check(shards, &plan, self.is_dry).map(|()| plan);
+                return check(shards, &plan, self.is_dry, self.may_drop_login).map(|()| plan);
             }
         }
+    }
+
+    fn compare_users(&self, shards: &mut Shards, plan: &Plan) -> Result {
+        let pairs = BTreeSet::from_iter(plan.iter().map(|(it, _)| (it.from, it.to)));
+        let warnings = users::check_moves(shards, &pairs, self.may_drop_login)?;
+        for warning in warnings.iter().filter(|_| !self.is_quiet) {
+            say!("warning: {}", output::printable(warning));
+        }
+        Ok(())
     }
 
     fn print(&self, shards: &Shards, plan: &Plan) {
@@ -202,7 +216,7 @@ impl Mover {
         let bytes = self.throttle.budget.map(|bytes| bytes.to_string());
         args.extend(bytes.iter().flat_map(|bytes| ["BYTES", bytes]));
         args.extend(self.is_forced.then_some("FORCE"));
-        match call_source(shards, from, &args) {
+        match call_source(shards, from, &args, self.may_drop_login) {
             Ok(reply) => {
                 let moved = SlotRange::new(range.first, number::<u16>(field(&reply, "last"))?);
                 Ok((moved.ok_or_else(unexpected)?, size_in(&reply)?))
@@ -228,7 +242,7 @@ impl Mover {
 }
 
 /// Asks each source whether its targets would take their slots, so that a refusal comes before any move.
-fn check(shards: &mut Shards, plan: &Plan, is_dry: bool) -> Result {
+fn check(shards: &mut Shards, plan: &Plan, is_dry: bool, may_drop_login: bool) -> Result {
     let (mut pairs, mut bytes) = (BTreeMap::new(), BTreeMap::<_, u64>::new());
     for (transfer, size) in plan {
         pairs.insert((transfer.from, transfer.to), transfer.range.first);
@@ -246,7 +260,7 @@ fn check(shards: &mut Shards, plan: &Plan, is_dry: bool) -> Result {
             let args = [
                 "SHARD", "MOVE", &slot, &slot, &name, "BYTES", &bytes, "CHECK",
             ];
-            match call_source(shards, from, &args) {
+            match call_source(shards, from, &args, may_drop_login) {
                 // A dry run does not keep other commands from moving slots.
                 Err(error) if is_dry && error.cause == Cause::NotOwner => {}
                 checked => drop(checked?),
@@ -256,9 +270,19 @@ fn check(shards: &mut Shards, plan: &Plan, is_dry: bool) -> Result {
     Ok(())
 }
 
-fn call_source(shards: &mut Shards, from: usize, args: &[&str]) -> Result<Reply> {
+fn call_source(
+    shards: &mut Shards,
+    from: usize,
+    args: &[&str],
+    may_drop_login: bool,
+) -> Result<Reply> {
     loop {
         match shards.call(from, args) {
+            // Only now, because a source of 0.3.0 does not know the option.
+            Err(error) if error.cause == Cause::DropsLogin && may_drop_login => {
+                return call_source(shards, from, &[args, &["NOLOGIN"]].concat(), false);
+            }
+            Err(error) if error.cause == Cause::DropsLogin => return Err(error.hint(DROP_HINT)),
             // Another tool has moved it.
             Err(error) if error.cause == Cause::NotOwner => return Err(error.transient()),
             // A pause ends with its backup, however long that takes.

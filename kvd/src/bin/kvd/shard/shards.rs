@@ -99,6 +99,12 @@ impl Shards {
         Link::new(&shard.name, self.members(shard))
     }
 
+    /// The same for a shard that may not have the user of this command.
+    pub(super) fn link_without_users(&self, at: usize) -> Link {
+        self.link(&self.status.shards[at])
+            .or_requirepass_of(&self.seed.0)
+    }
+
     /// Sends a command to the shard at this index of the status.
     pub(super) fn call(&mut self, at: usize, args: &[&str]) -> Result<Reply> {
         let shard = &self.status.shards[at];

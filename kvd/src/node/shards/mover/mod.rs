@@ -162,7 +162,7 @@ impl Mover {
 
     pub(super) async fn check_move(&self, request: MoveRequest) -> Outcome<Reply> {
         let target = self.target_of(&request).await?;
-        let capacity = self.probe(&target).await?;
+        let capacity = self.probe(&target, &request).await?;
         check_room(&target, &capacity, request.bytes_max.unwrap_or(0))?;
         Ok(Reply::Ok)
     }
@@ -177,7 +177,7 @@ impl Mover {
         let target = self.target_of(&request).await?;
         self.settle().await?;
         self.shard.discard_leftovers().await?;
-        let capacity = self.probe(&target).await?;
+        let capacity = self.probe(&target, &request).await?;
         let (range, size) = self.choose(&request).await?;
         // The target writes the copy to its log and to its engine.
         check_room(&target, &capacity, 2 * size.bytes)?;

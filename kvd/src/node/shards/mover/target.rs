@@ -1,6 +1,7 @@
 //! Checks that another shard can take slots. Its steps check again; this refuses before any change.
 
 use kvd_core::command::session::shard::MoveRequest;
+use kvd_core::resp::Reply;
 use kvd_core::shards::Shard;
 use tokio::time::Instant;
 
@@ -36,15 +37,14 @@ impl Mover {
     }
 
     /// Checks that the target is up and can hold this shard's keys.
-    pub(super) async fn probe(&self, target: &Shard) -> Outcome<Capacity> {
+    pub(super) async fn probe(&self, target: &Shard, request: &MoveRequest) -> Outcome<Capacity> {
         // Before the time is read, or a stall of this node would count as a distance between clocks.
         let began = Instant::now();
         let (name, earliest_ms) = (&target.name, self.shard.catch_up().await?);
-        let capacity = match self.shard.exchange(target, Depth::Current).await {
-            Ok(answer) => answer.capacity.ok_or("it has no quorum".to_owned()),
-            Err(cause) => Err(cause),
-        };
-        let capacity = capacity.or_else(|it| refusal(format!("TRYAGAIN {name} is down: {it}")))?;
+        let is_down = |cause: String| Reply::error(format!("TRYAGAIN {name} is down: {cause}"));
+        let answer = self.shard.exchange(target, Depth::Current).await;
+        let answer = answer.map_err(is_down)?;
+        let capacity = (answer.capacity).ok_or_else(|| is_down("it has no quorum".to_owned()))?;
         let latest_ms = earliest_ms + began.elapsed().as_millis() as u64;
         let distance_ms = capacity
             .time_ms
@@ -73,6 +73,14 @@ impl Mover {
         if own.libraries != capacity.libraries {
             return refusal(format!(
                 "ERR {name} has other function libraries than the source; load the same on every shard"
+            ));
+        }
+        if !request.may_drop_login
+            && self.shard.digests().needs_login
+            && !(self.shard.needs_login(target, &answer).await).map_err(is_down)?
+        {
+            return refusal(format!(
+                "ERR {name} needs no login, unlike the source, so anyone could use the moved keys"
             ));
         }
         Ok(capacity)
