@@ -408,8 +408,11 @@ impl Node {
             command = Command::new("sh");
             command.args(["-c", &script]).arg(build.join("kvd"));
         }
+        if !self.extra.iter().any(|flag| flag == "--addr=off") {
+            command.args(["--addr", &self.addr()]);
+        }
         let child = command
-            .args(["--addr", &self.addr(), "--raft-addr", &self.raft_addr()])
+            .args(["--raft-addr", &self.raft_addr()])
             .args(["--backend", &self.backend])
             .args(&self.extra)
             .arg(&self.dir)

@@ -9,6 +9,7 @@ mod histories;
 mod monitoring;
 mod moves;
 mod ownership;
+mod production;
 mod removal;
 mod replacement;
 mod users;
