@@ -45,7 +45,9 @@ fn config_set_changes_the_budget_and_loses_no_key() {
     let reply = client.call(&["CONFIG", "SET", "maxmemory", "16mb"]);
     assert_eq!(reply, Reply::Ok);
     assert_eq!(parameter(&node, "maxmemory"), Reply::bulk("16777216"));
-    assert_eq!(node.info_number("maxmemory"), 16 << 20);
+    assert_eq!(node.info_number("memory_budget"), 16 << 20);
+    // The usual alert compares `used_memory` with this field, unless it is 0.
+    assert_eq!(node.info_number("maxmemory"), 0);
     // The engine's cache and the process have the rest.
     until("the table has shrunk", || {
         node.info_number("backend_table_bytes") <= 4 << 20

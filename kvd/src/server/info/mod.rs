@@ -175,13 +175,15 @@ impl<'a, S: Host> Info<'a, S> {
     }
 
     fn memory(&mut self) {
-        let maxmemory = self.shared.settings().maxmemory.unwrap_or(0);
+        let budget = self.shared.host.parts().memory_budget_bytes;
         for (name, bytes) in [
             ("used_memory", self.usage.resident_bytes),
             ("used_memory_rss", self.usage.resident_bytes),
             ("used_memory_peak", self.usage.resident_peak_bytes),
             ("total_system_memory", self.usage.machine_bytes),
-            ("maxmemory", maxmemory as u64),
+            // Monitors take this for the size at which keys are evicted or writes refused.
+            ("maxmemory", 0),
+            ("memory_budget", budget as u64),
         ] {
             self.field(name, bytes);
             self.field(&format!("{name}_human"), human(bytes));
