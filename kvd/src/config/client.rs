@@ -31,11 +31,13 @@ pub struct NodeAccess {
 }
 
 impl Sources {
-    /// How to reach a node with these settings. Directives that a node would refuse are ignored,
-    /// since its flags may have overridden them.
+    /// How to reach a node with these settings. Values that a node would refuse are ignored, since
+    /// its flags may have overridden them. A line that is not understood is an error.
     #[doc(hidden)]
     pub fn node_access(self) -> Result<NodeAccess, ConfigError> {
-        let mut values = self.merge()?.values;
+        let merged = self.merge()?;
+        merged.redis.check_understood()?;
+        let mut values = merged.values;
         values.resolve_tls_addr();
         let local = |addr: &str| reachable(addr, "localhost:0");
         let needs_certificate = values.tls_auth_clients == ClientAuth::Required;

@@ -37,7 +37,8 @@ impl TextFile {
             .text_lossy();
         match text.contains('\0') {
             true => Err("not a text file; save it as UTF-8".to_owned()),
-            false => Ok(text),
+            // Concatenated files keep their byte order marks.
+            false => Ok(text.replace("\n\u{feff}", "\n")),
         }
     }
 
@@ -89,17 +90,33 @@ pub fn read_password(path: &Path) -> Result<(String, Option<String>), ConfigErro
     }
 }
 
+/// Whether it looks like a space or like nothing, but separates no words. Web pages and word
+/// processors insert such characters.
+fn is_unusual_blank(character: char) -> bool {
+    // The zero-width characters are not white space in Unicode.
+    character.is_whitespace() && !character.is_ascii()
+        || matches!(character, '\u{200b}'..='\u{200f}' | '\u{2060}' | '\u{feff}')
+}
+
+/// Refuses a word that holds what its author saw as a space. The error does not show the word.
+pub(super) fn check_blanks(word: &str) -> Result<(), String> {
+    match word.chars().find(|character| is_unusual_blank(*character)) {
+        Some(blank) => Err(format!(
+            "the line has the invisible character U+{:04X}; use plain spaces",
+            u32::from(blank)
+        )),
+        None => Ok(()),
+    }
+}
+
 /// Describes a character at either end of a secret that an editor does not show.
 pub fn invisible_part(secret: &str) -> Option<String> {
     let name = |character: char| match character {
         ' ' => Some("a space".to_owned()),
         '\t' => Some("a tab".to_owned()),
         '\n' => Some("a line break".to_owned()),
-        // The zero-width characters are not white space in Unicode.
-        _ => (character.is_whitespace()
-            || character.is_control()
-            || matches!(character, '\u{200b}'..='\u{200f}' | '\u{2060}' | '\u{feff}'))
-        .then(|| format!("the invisible character U+{:04X}", u32::from(character))),
+        _ => (character.is_control() || is_unusual_blank(character))
+            .then(|| format!("the invisible character U+{:04X}", u32::from(character))),
     };
     let (first, last) = (secret.chars().next()?, secret.chars().next_back()?);
     match (name(first), name(last)) {

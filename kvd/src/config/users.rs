@@ -7,13 +7,19 @@ use std::path::Path;
 use kvd_core::command::replicated::acl::{self, DEFAULT_USER, Declared, Reading, User};
 
 use super::redis::{self, Directive};
+use super::text_file::check_blanks;
 use super::{ConfigError, Sources, TextFile, Values};
 
 /// The users of an ACL file, or of a redis.conf and the ACL file that it names. With `all_channels`,
 /// users start with access to all channels.
 pub fn users_in_file(path: &Path, all_channels: bool) -> Result<Vec<Declared>, ConfigError> {
     let text = read(path, "")?;
-    let is_user = |line: &str| words(line).first().is_some_and(|word| word == "user");
+    let is_user = |line: &str| {
+        let words = words(line);
+        words
+            .first()
+            .is_some_and(|word| word.eq_ignore_ascii_case("user"))
+    };
     let is_conf = path.extension().is_some_and(|end| end == "conf")
         || lines(&text).next().is_some_and(|(_, line)| !is_user(line));
     if !is_conf {
@@ -24,6 +30,7 @@ pub fn users_in_file(path: &Path, all_channels: bool) -> Result<Vec<Declared>, C
         return users_in_list(&path.display().to_string(), &text, reading);
     }
     let mut merged = Sources::default().merge_with(Some((path, &text)))?;
+    merged.redis.check_understood()?;
     merged.values.acl_pubsub_default |= all_channels;
     configured(&merged.values, &merged.redis.users)
 }
@@ -42,7 +49,12 @@ pub fn users_in_list(
         if line.contains(char::REPLACEMENT_CHARACTER) {
             return failed("the line is not valid UTF-8");
         } else if args.len() < 2 || !args.remove(0).eq_ignore_ascii_case("user") {
-            return failed("the line must start with `user` and a name");
+            let blank = check_blanks(line).err();
+            return failed(
+                blank
+                    .as_deref()
+                    .unwrap_or("the line must start with `user` and a name"),
+            );
         }
         let name = "user".to_owned();
         directives.push(Directive { name, args, origin });
@@ -92,6 +104,11 @@ fn configured(values: &Values, lines: &[Directive]) -> Result<Vec<Declared>, Con
 fn parse(lines: &[Directive], reading: Reading) -> Result<Vec<Declared>, ConfigError> {
     let (mut users, mut names) = (Vec::new(), BTreeSet::new());
     for Directive { args, origin, .. } in lines {
+        // Otherwise the rules after it would become part of a name or a password.
+        if !reading.is_from_server {
+            check_blanks(&args.join(" ".as_ref()).to_string_lossy())
+                .map_err(|reason| ConfigError(format!("{origin}{reason}")))?;
+        }
         let mut words: Vec<_> = args.iter().map(|arg| arg.as_encoded_bytes()).collect();
         // As in Redis, a single argument holds the whole declaration.
         if let [line] = words[..] {

@@ -60,7 +60,22 @@ pub(super) fn file_error(role: &str, path: &Path, reason: impl Display) -> Confi
 
 /// The certificates in a file; at least one.
 pub(super) fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, String> {
-    sections(&read_pem(path)?, "CERTIFICATE")
+    let text = read_pem(path)?;
+    let found = sections(&text, "CERTIFICATE")?;
+    // PEM readers take a section with a damaged first line for a comment.
+    let skipped = text
+        .matches("END CERTIFICATE-")
+        .count()
+        .saturating_sub(found.len());
+    if skipped > 0 {
+        let file = path.display().to_string();
+        tracing::warn!(
+            file,
+            skipped,
+            "ignoring certificates whose BEGIN line is damaged"
+        );
+    }
+    Ok(found)
 }
 
 fn private_key(path: &Path) -> Result<PrivateKeyDer<'static>, String> {

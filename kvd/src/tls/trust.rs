@@ -52,8 +52,14 @@ impl CaFile {
     pub(super) fn read(path: &Path) -> Result<Self, ConfigError> {
         let invalid = |reason: String| file_error("CA certificate", path, reason);
         let (mut file, mut problem) = (CaFile::default(), CertificateError::BadEncoding);
-        for der in certificates(path).map_err(invalid)? {
+        for (number, der) in (1_usize..).zip(certificates(path).map_err(invalid)?) {
             let Ok(fields) = Certificate::parse(&der) else {
+                let file = path.display().to_string();
+                tracing::warn!(
+                    file,
+                    number,
+                    "ignoring a CA certificate that is not valid X.509"
+                );
                 continue;
             };
             match fields.check_validity(UnixTime::now()) {

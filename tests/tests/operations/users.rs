@@ -98,6 +98,10 @@ fn an_import_changes_its_own_user_last_and_nothing_after_an_error() {
         fs::write(&file, [USERS, line].concat()).unwrap();
         refused(&import, exit::CONFIG, cause);
     }
+    for first in ["usr z on", "user\u{a0}z\u{a0}on"] {
+        fs::write(&file, format!("{first}\nuser y on")).unwrap();
+        refused(&import, exit::CONFIG, "line 1: ");
+    }
     fs::write(&file, USERS.replace("default off", "default off -@all")).unwrap();
     done(&[&import[..], &["--dry-run"]].concat());
     node.client()

@@ -2,7 +2,7 @@ use std::ffi::OsString;
 use std::fs;
 use std::path::Path;
 
-use crate::config::{NodeConfig, Setting, Sources, node_flags, rewrite_arguments};
+use crate::config::{NodeConfig, Setting, Sources, node_flags, rewrite_arguments, users_in_file};
 
 /// Loads a command line and `NAME=value` variables as the binary does.
 fn start(args: &[&str], variables: &str) -> Result<NodeConfig, String> {
@@ -279,4 +279,43 @@ fn the_default_user_must_agree_with_requirepass() {
             .contains("contradicts")
     );
     assert!(load("user a on\nuser a off").unwrap_err().contains("twice"));
+}
+
+#[test]
+fn tools_skip_no_line_that_they_do_not_understand() {
+    let temp = tempfile::tempdir().unwrap();
+    let path = temp.path().join("users");
+    let users = |text: &str| {
+        fs::write(&path, text).unwrap();
+        users_in_file(&path, false).map_err(|error| error.0)
+    };
+    for (line, cause) in [
+        ("user\u{a0}a\u{a0}on\u{a0}>secret", "U+00A0"),
+        ("user a\u{a0}on\u{a0}>secret", "U+00A0"),
+        ("user a on >secret\u{a0}~*", "U+00A0"),
+        ("\u{200b}user a on >secret", "U+200B"),
+        ("usr a on >secret", "`user`"),
+        ("a on >secret", ""),
+        ("user", ""),
+    ] {
+        for (text, place) in [
+            (format!("{line}\nuser b on"), "line 1: "),
+            (format!("user b on\n{line}"), "line 2: "),
+            (format!("port 1\nuser b on\n{line}"), "line 3: "),
+        ] {
+            let error = users(&text).unwrap_err();
+            assert!(error.contains(place) && error.contains(cause), "{error}");
+            assert!(!error.contains("secret"), "{error}");
+        }
+    }
+    for text in [
+        "USER a on >it's\n\u{feff}user b on",
+        "loadmodule x\nsearch-timeout 1\nuser a on\nuser b on",
+    ] {
+        assert_eq!(users(text).unwrap().len(), 2);
+    }
+    fs::write(&path, "hz 1\nprot 7000").unwrap();
+    let mut sources = Sources::default();
+    sources.set_file(&path);
+    assert!(sources.node_access().unwrap_err().0.contains("line 2: "));
 }

@@ -8,6 +8,7 @@ use super::{Directive, reader};
 use crate::config::address::{is_off, join, split};
 use crate::config::sources::Assignment;
 use crate::config::syntax::Form;
+use crate::config::text_file::check_blanks;
 use crate::config::{
     ConfigError, InertParameters, RAFT_ADDR, RaftTls, Setting, Values, is_loopback, parse_bool,
 };
@@ -25,7 +26,10 @@ pub(in crate::config) struct Translation {
     pub(in crate::config) users: Vec<Directive>,
     /// The directives that are no settings, by name, with their positions.
     others: BTreeMap<String, (usize, Directive)>,
+    /// The lines that are unknown or malformed.
     refusals: Vec<(usize, String)>,
+    /// The positions of those among them that configure a Redis module.
+    of_modules: Vec<usize>,
     /// What the notice says about settings that mean something else in kvd.
     remarks: BTreeMap<&'static str, &'static str>,
 }
@@ -65,6 +69,9 @@ impl Translation {
         let mut translation = Translation::default();
         for (at, directive) in file.into_iter().chain(reader::expand(flags)?).enumerate() {
             let origin = directive.origin.clone();
+            if is_of_module(&directive.name) {
+                translation.of_modules.push(at);
+            }
             if let Err(reason) = translation.add(at, directive) {
                 translation.refusals.push((at, origin + &reason));
             }
@@ -151,6 +158,16 @@ impl Translation {
             {
                 one.items[0] = dir.join(&one.items[0]).into();
             }
+        }
+    }
+
+    /// For tools, which take only a part of a file. Fails at a line that is unknown or malformed, since
+    /// it may have been meant for that part.
+    pub(in crate::config) fn check_understood(&self) -> Result<(), ConfigError> {
+        let mut refusals = self.refusals.iter();
+        match refusals.find(|(at, _)| self.of_modules.binary_search(at).is_err()) {
+            Some((_, text)) => Err(ConfigError(text.clone())),
+            None => Ok(()),
         }
     }
 
@@ -264,13 +281,19 @@ impl Translation {
     }
 }
 
+fn is_of_module(name: &str) -> bool {
+    let prefixes = ["search-", "bf-", "cf-", "ts-"];
+    name.is_ascii() && (name.contains('.') || prefixes.iter().any(|it| name.starts_with(it)))
+}
+
 fn unknown(name: &str) -> String {
-    let is_of_module = ["search-", "bf-", "cf-", "ts-"]
-        .iter()
-        .any(|prefix| name.starts_with(prefix));
+    // Such a name is several words, and may hold a password.
+    if let Err(reason) = check_blanks(name) {
+        return reason;
+    }
     let hint = match similar(name) {
         Some(similar) => format!("did you mean `{similar}`?"),
-        None if is_of_module || name.contains('.') => {
+        None if is_of_module(name) => {
             "kvd loads no Redis modules, so remove their settings".to_owned()
         }
         None => "neither Redis nor kvd has it, so remove it".to_owned(),
