@@ -4,7 +4,7 @@
 
 use std::time::Duration;
 
-use kvd_core::command::replicated::acl::{self, DEFAULT_USER, Declared};
+use kvd_core::command::replicated::acl::{self, DEFAULT_USER, Declared, User};
 use kvd_core::level::OPERATIONS_LEVEL;
 use kvd_core::resp::Reply;
 
@@ -41,29 +41,52 @@ impl<S: Host> RespServer<S> {
                 }
             }
         }
-        let directory = shared.access().directory();
-        let differs = |one: &&Declared| {
-            let stored = directory.user(&one.name);
-            stored.is_none_or(|stored| !one.is_like(&stored))
-        };
-        let names = config
-            .users
-            .iter()
-            .filter(differs)
-            .map(|one| acl::quoted(&one.name));
-        let names = names.collect::<Vec<_>>().join(" ");
-        if !names.is_empty() {
-            tracing::warn!(
-                users = %names,
-                "the cluster's users differ from the configured ones, and stay as they are; `kvd acl \
-                 import FILE` applies the file"
-            );
-        }
+        shared.warn_of_differences(config);
         Ok(())
     }
 }
 
 impl<S: Host> Shared<S> {
+    /// An edited file looks as if a restart had applied it, while the old passwords go on working.
+    fn warn_of_differences(&self, config: &NodeConfig) {
+        if config.users.is_empty() {
+            return;
+        }
+        let directory = self.access().directory();
+        let file = config.values.aclfile.as_deref().or(config.file());
+        let remedy = match file {
+            Some(file) => format!("`kvd acl import {}`", file.display()),
+            None => "ACL SETUSER".to_owned(),
+        };
+        let describe = |one: &Declared| {
+            let stored = directory.user(&one.name);
+            let difference = difference(one, stored.as_deref())?;
+            Some(format!("user '{}' {difference}", acl::quoted(&one.name)))
+        };
+        let differences: Vec<_> = config.users.iter().filter_map(describe).collect();
+        if !differences.is_empty() {
+            tracing::warn!(
+                "the cluster's users differ from the configured ones, and a restart does not change \
+                 them: {}; to apply the configuration, use {remedy} with a login that works now",
+                differences.join("; ")
+            );
+        }
+        let is_configured =
+            |name: &[u8]| name == DEFAULT_USER || config.users.iter().any(|one| one.name == name);
+        let others = directory
+            .users
+            .by_name
+            .keys()
+            .filter(|name| !is_configured(name));
+        let others: Vec<_> = others.map(|name| acl::quoted(name)).collect();
+        if !others.is_empty() {
+            tracing::warn!(
+                users = others.join(" "),
+                "the cluster has users that are not configured; ACL DELUSER removes them"
+            );
+        }
+    }
+
     /// The users to create, as far as this node knows. A configured `default` must not be left open
     /// just because the cluster has other users. It cannot be deleted, so this too happens only once.
     fn missing<'a>(&self, users: &'a [Declared]) -> Vec<&'a Declared> {
@@ -108,4 +131,27 @@ impl<S: Host> Shared<S> {
         }
         Ok(refusal)
     }
+}
+
+/// Completes the sentence "the user ...", if the cluster's version is not the configured one.
+fn difference(configured: &Declared, stored: Option<&User>) -> Option<String> {
+    let Some(stored) = stored else {
+        return Some("is missing from the cluster".to_owned());
+    };
+    let (wanted, mut parts) = (&configured.user, Vec::new());
+    let is_within = |a: &User, b: &User| a.passwords.iter().all(|it| b.passwords.contains(it));
+    if wanted.nopass != stored.nopass || !is_within(wanted, stored) || !is_within(stored, wanted) {
+        parts.push("has other passwords");
+    }
+    if wanted.enabled != stored.enabled {
+        parts.push(if stored.enabled { "is on" } else { "is off" });
+    }
+    let mut rest = stored.clone();
+    rest.passwords.clone_from(&wanted.passwords);
+    rest.nopass = wanted.nopass;
+    rest.enabled = wanted.enabled;
+    if !configured.is_like(&rest) {
+        parts.push("has other permissions");
+    }
+    (!parts.is_empty()).then(|| format!("{} in the cluster", parts.join(" and ")))
 }

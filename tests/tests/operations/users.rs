@@ -145,3 +145,44 @@ fn a_restricted_default_user_without_a_password_replaces_only_an_open_one() {
     done(&import);
     client.asks("FLUSHALL", "-NOPERM");
 }
+
+#[test]
+fn every_start_names_what_an_edited_file_has_not_changed() {
+    let (_shared, temp) = (shared(), tempfile::tempdir().unwrap());
+    let (dir, file) = (temp.path(), temp.path().join("users.acl"));
+    let addr = write_conf(dir, "aclfile users.acl");
+    let start = || {
+        let node = Process::serving(&mut kvd_in(dir, "redis.conf"), &addr);
+        until("the start is logged", || {
+            log(dir).contains("Ready to accept")
+        });
+        node
+    };
+    fs::write(&file, "user app on >old\nuser ops on >x\nuser gone on >x").unwrap();
+    drop(start());
+    assert!(!log(dir).contains("differ") && !log(dir).contains("DELUSER"));
+    fs::write(
+        &file,
+        "user app on >new\nuser ops off >x +get\nuser added on",
+    )
+    .unwrap();
+    for _ in 0..2 {
+        let _node = start();
+        for part in [
+            "user 'app' has other passwords in the cluster;",
+            "user 'ops' is on and has other permissions",
+            "user 'added' is missing",
+            "`kvd acl import users.acl`",
+            "gone",
+        ] {
+            assert!(log(dir).contains(part), "{part}: {}", log(dir));
+        }
+    }
+    let node = start();
+    done(&["acl", "import", text(&file), "--addr", &addr]);
+    node.client()
+        .asks("AUTH app old; AUTH app new", "-WRONGPASS; OK");
+    drop(node);
+    let _node = start();
+    assert!(!log(dir).contains("differ"), "{}", log(dir));
+}
