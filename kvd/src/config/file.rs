@@ -9,6 +9,7 @@ use toml::de::{DeTable, DeValue};
 use super::setting::Attribute;
 use super::sources::Assignment;
 use super::syntax::{Form, OCTAL};
+use super::text_file::is_unusual_blank;
 use super::{ConfigError, Setting, redis};
 
 /// Whether the first line with content has the form `name value`. A `.toml` file never counts.
@@ -138,7 +139,7 @@ fn explain(line: &str, parser_message: &str) -> String {
         "YAML or JSON"
     } else if line.contains(['“', '”', '‘', '’']) {
         return "typographic quotes are not valid TOML; use \"".to_owned();
-    } else if let Some(blank) = line.chars().find(|c| c.is_whitespace() && !c.is_ascii()) {
+    } else if let Some(blank) = line.chars().find(|c| is_unusual_blank(*c)) {
         return format!(
             "U+{:04X} is not valid TOML; use a plain space",
             u32::from(blank)

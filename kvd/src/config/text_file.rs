@@ -92,7 +92,7 @@ pub fn read_password(path: &Path) -> Result<(String, Option<String>), ConfigErro
 
 /// Whether it looks like a space or like nothing, but separates no words. Web pages and word
 /// processors insert such characters.
-fn is_unusual_blank(character: char) -> bool {
+pub(super) fn is_unusual_blank(character: char) -> bool {
     // The zero-width characters are not white space in Unicode.
     character.is_whitespace() && !character.is_ascii()
         || matches!(character, '\u{200b}'..='\u{200f}' | '\u{2060}' | '\u{feff}')
