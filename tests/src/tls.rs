@@ -84,8 +84,14 @@ impl Authority {
 
     /// A CA below this one.
     pub fn intermediate(&self) -> Self {
-        let key = KeyPair::generate().unwrap();
-        Authority(CertifiedIssuer::signed_by(ca_params("intermediate"), key, &self.0).unwrap())
+        self.intermediate_with(|_| {})
+    }
+
+    /// The same, after `adjust` has changed it.
+    pub fn intermediate_with(&self, adjust: impl FnOnce(&mut CertificateParams)) -> Self {
+        let (mut params, key) = (ca_params("intermediate"), KeyPair::generate().unwrap());
+        adjust(&mut params);
+        Authority(CertifiedIssuer::signed_by(params, key, &self.0).unwrap())
     }
 
     /// Its own certificate.

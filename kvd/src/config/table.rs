@@ -276,6 +276,9 @@ settings! {
         tls_ca_cert_file: Option<PathBuf> = None, Optional(Path("FILE")), Live;
         /// Whether TLS clients must present a certificate; optional verifies it if they do
         tls_auth_clients: ClientAuth = ClientAuth::No, CLIENT_AUTH, Live;
+        /// Refuse a client certificate whose key usage, or that of its CA, excludes clients.
+        /// Otherwise it is accepted with a warning
+        tls_strict_key_usage: bool = false, Bool, Switch, Live;
         /// Close a client that has not finished its TLS handshake after this long
         tls_handshake_timeout: Duration = Duration::from_secs(10),
             Time(MILLISECOND, 1..=3_600_000), Live;

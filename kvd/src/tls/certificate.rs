@@ -78,6 +78,12 @@ impl Certificate {
         is_marked && usages.all(|found| found.is_ok_and(|(_, it)| it.key_cert_sign()))
     }
 
+    /// Whether its keyUsage, if it has one, lets its key take part in a client's handshake.
+    pub(super) fn may_authenticate(&self) -> bool {
+        let mut usages = self.0.tbs_certificate.filter::<KeyUsage>();
+        usages.all(|found| found.is_ok_and(|(_, it)| it.digital_signature() || it.key_agreement()))
+    }
+
     /// Whether its extendedKeyUsage includes the purpose; `None` if it has none.
     pub(super) fn allows(&self, purpose: Purpose) -> Option<bool> {
         let wanted = match purpose {

@@ -8,10 +8,10 @@ use rustls::server::WebPkiClientVerifier;
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::{CertificateError, DistinguishedName, Error};
 
-use super::PROVIDER;
 use super::certificate::{Certificate, Purpose};
 use super::provider::algorithms;
 use super::trust::{CaFile, Trust, check_key, signature_methods};
+use super::{PROVIDER, usage};
 
 /// The kind of party that connects to a port.
 #[derive(Debug)]
@@ -21,6 +21,8 @@ enum Caller {
         /// `None` if the file has only pinned certificates.
         webpki: Option<Arc<dyn ClientCertVerifier>>,
         needs_certificate: bool,
+        /// A key usage that excludes clients is refused, not only logged.
+        is_strict: bool,
     },
     /// A member presents its server certificate, so that a client's certificate from the same CA
     /// does not pass.
@@ -35,7 +37,7 @@ pub(super) struct Verifier {
 }
 
 impl Verifier {
-    pub(super) fn of_clients(file: CaFile, needs_certificate: bool) -> Self {
+    pub(super) fn of_clients(file: CaFile, needs_certificate: bool, is_strict: bool) -> Self {
         let roots = file.roots(Certificate::is_ca).into();
         let webpki = WebPkiClientVerifier::builder_with_provider(roots, PROVIDER.clone());
         Verifier {
@@ -44,6 +46,7 @@ impl Verifier {
                 file,
                 webpki: webpki.build().ok(),
                 needs_certificate,
+                is_strict,
             },
         }
     }
@@ -79,9 +82,15 @@ impl ClientCertVerifier for Verifier {
         let fields = Certificate::parse(leaf)?;
         match &self.caller {
             Caller::Member(trust) => trust.verify_server(leaf, intermediates, None, now)?,
-            Caller::Client { file, webpki, .. } => {
+            Caller::Client {
+                file,
+                webpki,
+                is_strict,
+                ..
+            } => {
                 check_key(&fields)?;
-                if file.contains(leaf) {
+                let is_pinned = file.contains(leaf);
+                if is_pinned {
                     fields.check_validity(now)?;
                 } else {
                     file.verify_issuer(&fields, intermediates, Purpose::Client, now, || {
@@ -91,6 +100,7 @@ impl ClientCertVerifier for Verifier {
                             .map(drop)
                     })?;
                 }
+                usage::check(&fields, intermediates, file, is_pinned, *is_strict, now)?;
             }
         }
         Ok(ClientCertVerified::assertion())

@@ -46,16 +46,24 @@ impl Credentials {
         let paths = regular_files(clients.iter().chain(&http).chain(&members))?;
         let versions = versions(&paths);
         let clients_ca = clients.as_ref().and_then(|files| files.ca.clone());
+        let is_strict = values.tls_strict_key_usage;
         let mut expiries = Vec::new();
         let mut identity = |files: &TlsFiles| {
             Identity::read(&files.cert, &files.key)
                 .inspect(|identity| expiries.push((identity.expires, files.cert.clone())))
         };
         let clients = clients
-            .map(|files| for_clients(&identity(&files)?, &files, values.tls_auth_clients))
+            .map(|files| {
+                for_clients(
+                    &identity(&files)?,
+                    &files,
+                    values.tls_auth_clients,
+                    is_strict,
+                )
+            })
             .transpose()?;
         let http = http
-            .map(|files| for_clients(&identity(&files)?, &files, ClientAuth::No))
+            .map(|files| for_clients(&identity(&files)?, &files, ClientAuth::No, is_strict))
             .transpose()?;
         let members = members
             .map(|files| {
@@ -109,11 +117,12 @@ fn for_clients(
     identity: &Identity,
     files: &TlsFiles,
     auth: ClientAuth,
+    is_strict: bool,
 ) -> Result<Arc<ServerConfig>, ConfigError> {
     let file = files.ca.as_deref().map(CaFile::read).transpose()?;
     Ok(accepting(
         identity,
-        file.map(|file| Verifier::of_clients(file, auth == ClientAuth::Required)),
+        file.map(|file| Verifier::of_clients(file, auth == ClientAuth::Required, is_strict)),
     ))
 }
 

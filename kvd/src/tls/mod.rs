@@ -16,6 +16,7 @@ mod provider;
 mod reload;
 mod stream;
 mod trust;
+mod usage;
 
 use std::io;
 use std::sync::Arc;

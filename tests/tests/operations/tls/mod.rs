@@ -4,6 +4,7 @@ mod certificates;
 mod clients;
 mod members;
 mod pinned;
+mod usage;
 
 use std::path::Path;
 
