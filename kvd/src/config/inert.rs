@@ -1,6 +1,8 @@
 //! Redis parameters that tune its memory layout. Set-up scripts send them, so CONFIG accepts and
 //! reports them, but they have no effect.
 
+use std::collections::BTreeMap;
+
 use super::units::{parse_bool, parse_size};
 
 /// Names and Redis's defaults.
@@ -33,18 +35,22 @@ const ALIASES: &[&str] = &[
     "zset-max-ziplist-value",
 ];
 
-/// The current values, in the order of [`PARAMETERS`].
+/// The current values.
 #[derive(Debug, Clone)]
-pub struct InertParameters(Vec<String>);
+pub struct InertParameters {
+    /// In the order of [`PARAMETERS`].
+    values: Vec<String>,
+    /// The other directives that were given, by name.
+    others: BTreeMap<&'static str, String>,
+}
 
 impl Default for InertParameters {
     fn default() -> Self {
-        InertParameters(
-            PARAMETERS
-                .iter()
-                .map(|(_, default)| (*default).to_owned())
-                .collect(),
-        )
+        let defaults = PARAMETERS.iter().map(|(_, default)| (*default).to_owned());
+        InertParameters {
+            values: defaults.collect(),
+            others: BTreeMap::new(),
+        }
     }
 }
 
@@ -57,7 +63,25 @@ impl InertParameters {
 
     /// Every name and alias with its value.
     pub(crate) fn all(&self) -> impl Iterator<Item = (&'static str, String)> {
-        Self::names().filter_map(|name| Some((name, self.0[position(name)?].clone())))
+        Self::names().filter_map(|name| Some((name, self.values[position(name)?].clone())))
+    }
+
+    /// Keeps the value of a directive that has no default here.
+    pub(super) fn keep(&mut self, name: &'static str, value: &str) {
+        self.others.insert(name, value.to_owned());
+    }
+
+    /// Redis evicts only with both a limit and a policy. kvd never does, so it refuses the pair.
+    pub(crate) fn check_eviction(&self, maxmemory: Option<usize>) -> Result<(), String> {
+        let policy = self.others.get("maxmemory-policy");
+        match policy.filter(|policy| !policy.eq_ignore_ascii_case("noeviction")) {
+            Some(policy) if maxmemory.is_some() => Err(format!(
+                "maxmemory-policy {policy} is refused with a maxmemory: kvd never evicts keys, so a \
+                 cache would grow until the disk is full; give the keys a TTL, and set the policy \
+                 to noeviction"
+            )),
+            _ => Ok(()),
+        }
     }
 
     /// Returns whether `name` is one of them. The error is the reason in Redis's words.
@@ -65,7 +89,7 @@ impl InertParameters {
         let Some(position) = position(name) else {
             return Ok(false);
         };
-        self.0[position] = match PARAMETERS[position].1 {
+        self.values[position] = match PARAMETERS[position].1 {
             "no" => match parse_bool(text).ok_or("argument must be 'yes' or 'no'")? {
                 true => "yes".to_owned(),
                 false => "no".to_owned(),

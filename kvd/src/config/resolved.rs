@@ -44,7 +44,7 @@ impl NodeConfig {
             mut redis,
             as_redis,
         } = sources.merge()?;
-        values.inert = redis.check()?;
+        values.inert = redis.check(values.maxmemory)?;
         redis.complete(&mut values, &given, as_redis);
         warnings.extend(redis.notice());
         let has_directory = given.contains(&"dir")

@@ -120,9 +120,12 @@ const CONDITIONS: &[Condition] = &[
     ),
     (
         "maxmemory-policy",
-        |value| value == "noeviction",
-        "is refused: kvd never evicts keys, so a cache would grow until the disk is full; give the \
-         keys a TTL, and set it to noeviction",
+        |value| {
+            let evicting = "allkeys-lfu allkeys-lrm allkeys-lru allkeys-random volatile-lfu \
+                volatile-lrm volatile-lru volatile-random volatile-ttl";
+            value == "noeviction" || evicting.split(' ').any(|policy| policy == value)
+        },
+        "must be noeviction, or another of Redis's policies",
     ),
     (
         "replicaof slaveof",

@@ -144,7 +144,11 @@ fn a_refusal_has_the_line_and_the_remedy_but_no_secret() {
         ("SLAVEOF a 1", "`join`"),
         ("rename-command CONFIG secret", "ACL rule"),
         ("loadmodule /x.so", "modules"),
-        ("maxmemory-policy allkeys-lru", "noeviction"),
+        (
+            "maxmemory-policy allkeys-lru\nmaxmemory 1gb",
+            "never evicts",
+        ),
+        ("maxmemory-policy lru", "noeviction"),
         ("databases 32", "16 databases"),
         ("min-replicas-to-write 1", "three members"),
         ("tls-protocols TLSv1.3", "TLSv1.2"),
@@ -183,7 +187,12 @@ fn a_flag_overrides_a_directive_that_would_be_refused() {
         "no",
         "one",
     ];
-    load_with("maxmemory-policy allkeys-lru\nreplicaof a 1", &flags, "").unwrap();
+    load_with(
+        "maxmemory 1gb\nmaxmemory-policy allkeys-lru\nreplicaof a 1",
+        &flags,
+        "",
+    )
+    .unwrap();
 }
 
 #[test]
@@ -318,4 +327,31 @@ fn tools_skip_no_line_that_they_do_not_understand() {
     let mut sources = Sources::default();
     sources.set_file(&path);
     assert!(sources.node_access().unwrap_err().0.contains("line 2: "));
+}
+
+#[test]
+fn an_eviction_policy_is_refused_only_with_a_limit() {
+    for policy in [
+        "volatile-lru",
+        "ALLKEYS-LFU",
+        "volatile-ttl",
+        "allkeys-random",
+    ] {
+        let line = format!("maxmemory-policy {policy}\n");
+        for limit in [
+            "",
+            "maxmemory 0",
+            "maxmemory 0mb",
+            "maxmemory 1gb\nmaxmemory 0",
+        ] {
+            let node = load(line.clone() + limit).unwrap();
+            assert!(node.warnings[0].contains("maxmemory-policy"));
+        }
+        start(&["--maxmemory-policy", policy], "").unwrap();
+        load_with(line.clone() + "maxmemory 1gb", &["--maxmemory", "0"], "").unwrap();
+        for (flags, variables) in [(&["--maxmemory=1gb"][..], ""), (&[], "KVD_MAXMEMORY=1gb")] {
+            let error = load_with(&line, flags, variables).unwrap_err();
+            assert!(error.contains("line 1: ") && error.contains("never evicts"));
+        }
+    }
 }

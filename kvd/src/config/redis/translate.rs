@@ -173,7 +173,10 @@ impl Translation {
 
     /// Fails if any directive is unknown, invalid or cannot be honoured. Otherwise returns the
     /// parameters that CONFIG reports without using them.
-    pub(in crate::config) fn check(&self) -> Result<InertParameters, ConfigError> {
+    pub(in crate::config) fn check(
+        &self,
+        maxmemory: Option<usize>,
+    ) -> Result<InertParameters, ConfigError> {
         let (mut refusals, mut inert) = (self.refusals.clone(), InertParameters::default());
         for (name, (at, directive)) in &self.others {
             let (origin, value) = (&directive.origin, directive.value());
@@ -186,6 +189,10 @@ impl Translation {
                     )),
                     _ => Some(format!("{name} {text}")),
                 },
+                _ if name == "maxmemory-policy" => {
+                    inert.keep("maxmemory-policy", &value);
+                    inert.check_eviction(maxmemory).err()
+                }
                 _ => inert
                     .set(name, &value)
                     .err()

@@ -83,6 +83,8 @@ impl<S: Host> Session<S> {
                 None => return Err(set_failed(given, "can't set immutable config")),
             }
         }
+        (values.inert.check_eviction(values.maxmemory))
+            .map_err(|reason| set_failed("maxmemory", &reason))?;
         if values.maxclients != before.maxclients {
             self.shared
                 .check_clients_max(values.maxclients)
