@@ -6,6 +6,7 @@
 mod arguments;
 mod directives;
 mod reader;
+mod remarks;
 #[cfg(test)]
 mod tests;
 mod translate;

@@ -355,3 +355,27 @@ fn an_eviction_policy_is_refused_only_with_a_limit() {
         }
     }
 }
+
+#[test]
+fn the_notice_says_what_replaces_an_effect_that_users_rely_on() {
+    for (line, idle, remedy) in [
+        ("dbfilename dump.rdb", "hz 1", "`kvd export FILE`"),
+        ("save 60 1", "save \"\"", "`backup-interval`"),
+        ("replica-priority 0", "replica-priority 100", "learner"),
+        (
+            "replica-announce-ip a",
+            "replica-announce-port 0",
+            "`announce-addr`",
+        ),
+        (
+            "maxmemory-clients 5%",
+            "maxmemory-clients 0",
+            "`client-query-buffer-limit`",
+        ),
+    ] {
+        assert!(load(line).unwrap().warnings[0].contains(remedy), "{line}");
+        assert!(!load(idle).unwrap().warnings[0].contains(remedy), "{idle}");
+    }
+    let flagged = start(&["--dbfilename", "a.rdb"], "").unwrap();
+    assert!(flagged.warnings[0].contains("kvd export"));
+}

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use super::directives::{Treatment, similar, takes_several, treatment};
+use super::remarks::remark;
 use super::{Directive, reader};
 use crate::config::address::{is_off, join, split};
 use crate::config::sources::Assignment;
@@ -248,12 +249,8 @@ impl Translation {
                 names.join(", ")
             ));
         }
-        if self.is_on("daemonize") == Some(true) {
-            parts.push("kvd stays in the foreground".to_owned());
-        }
-        if self.is_on("syslog-enabled") == Some(true) {
-            parts.push("kvd does not log to syslog".to_owned());
-        }
+        let others = self.others.iter();
+        parts.extend(others.filter_map(|(name, (_, given))| remark(name, &given.value())));
         parts.extend(
             self.remarks
                 .iter()
