@@ -1,5 +1,5 @@
-//! Redis parameters that tune its memory layout. Set-up scripts send them, so CONFIG accepts and
-//! reports them, but they have no effect.
+//! Redis parameters without effect, such as those that tune its memory layout. Set-up scripts send
+//! them, so CONFIG accepts and reports them.
 
 use std::collections::BTreeMap;
 
@@ -10,6 +10,7 @@ const PARAMETERS: &[(&str, &str)] = &[
     ("hash-max-listpack-entries", "512"),
     ("hash-max-listpack-value", "64"),
     ("hll-sparse-max-bytes", "3000"),
+    ("hz", "10"),
     ("lazyfree-lazy-eviction", "no"),
     ("lazyfree-lazy-expire", "no"),
     ("lazyfree-lazy-server-del", "no"),
@@ -17,6 +18,7 @@ const PARAMETERS: &[(&str, &str)] = &[
     ("lazyfree-lazy-user-flush", "no"),
     ("list-compress-depth", "0"),
     ("list-max-listpack-size", "-2"),
+    ("replica-priority", "100"),
     ("set-max-intset-entries", "512"),
     ("set-max-listpack-entries", "128"),
     ("set-max-listpack-value", "64"),
@@ -26,11 +28,12 @@ const PARAMETERS: &[(&str, &str)] = &[
     ("zset-max-listpack-value", "64"),
 ];
 
-/// Older names of the `listpack` parameters.
+/// Older names of the parameters.
 const ALIASES: &[&str] = &[
     "hash-max-ziplist-entries",
     "hash-max-ziplist-value",
     "list-max-ziplist-size",
+    "slave-priority",
     "zset-max-ziplist-entries",
     "zset-max-ziplist-value",
 ];
@@ -61,9 +64,15 @@ impl InertParameters {
         names.chain(ALIASES).copied()
     }
 
-    /// Every name and alias with its value.
+    /// Every name and alias with its value, and the other directives that were given.
     pub(crate) fn all(&self) -> impl Iterator<Item = (&'static str, String)> {
-        Self::names().filter_map(|name| Some((name, self.values[position(name)?].clone())))
+        let others = self
+            .others
+            .iter()
+            .map(|(name, value)| (*name, value.clone()));
+        Self::names()
+            .filter_map(|name| Some((name, self.values[position(name)?].clone())))
+            .chain(others)
     }
 
     /// Keeps the value of a directive that has no default here.
@@ -85,7 +94,7 @@ impl InertParameters {
     }
 
     /// Returns whether `name` is one of them. The error is the reason in Redis's words.
-    pub(crate) fn set(&mut self, name: &str, text: &str) -> Result<bool, &'static str> {
+    pub(super) fn set(&mut self, name: &str, text: &str) -> Result<bool, &'static str> {
         let Some(position) = position(name) else {
             return Ok(false);
         };
@@ -107,6 +116,8 @@ impl InertParameters {
 }
 
 fn position(name: &str) -> Option<usize> {
-    let name = name.replace("ziplist", "listpack");
+    let name = name
+        .replace("ziplist", "listpack")
+        .replace("slave-", "replica-");
     PARAMETERS.iter().position(|(known, _)| *known == name)
 }

@@ -56,9 +56,9 @@ const REPLICATION: &str = "availability-zone bind-source-addr cluster-allow-pubs
     repl-diskless-sync repl-diskless-sync-delay repl-diskless-sync-max-replicas repl-mptcp \
     repl-ping-replica-period repl-ping-slave-period repl-rdb-channel repl-timeout \
     replica-announce-ip replica-announce-port replica-announced replica-full-sync-buffer-limit \
-    replica-ignore-disk-write-errors replica-ignore-maxmemory replica-lazy-flush replica-priority \
+    replica-ignore-disk-write-errors replica-ignore-maxmemory replica-lazy-flush \
     replica-read-only replica-serve-stale-data slave-announce-ip slave-announce-port \
-    slave-ignore-maxmemory slave-lazy-flush slave-priority slave-read-only slave-serve-stale-data \
+    slave-ignore-maxmemory slave-lazy-flush slave-read-only slave-serve-stale-data \
     slot-migration-max-failover-repl-bytes";
 
 /// The layout of Redis's memory, its eviction, and features that kvd refuses to clients.
@@ -78,7 +78,7 @@ const PROCESS: &str = "always-show-logo aof-rewrite-cpulist bgsave-cpulist bio-c
     commandlog-large-reply-max-len commandlog-large-request-max-len commandlog-reply-larger-than \
     commandlog-request-larger-than crash-log-enabled crash-memcheck-enabled debug-context \
     dynamic-hz enable-debug-assert events-per-io-thread extended-redis-compatibility \
-    hide-user-data-from-log hz ignore-warnings io-threads io-threads-always-active \
+    hide-user-data-from-log ignore-warnings io-threads io-threads-always-active \
     io-threads-do-reads latency-tracking latency-tracking-info-percentiles locale-collate \
     log-timestamp-format lookahead max-new-connections-per-cycle max-new-tls-connections-per-cycle \
     min-io-threads-avoid-copy-reply min-string-size-avoid-copy-reply \
@@ -248,13 +248,24 @@ pub(super) fn takes_several(name: &str) -> bool {
     several.split(' ').any(|known| known == name)
 }
 
-/// The directive or setting that a misspelt name most likely means.
-pub(super) fn similar(name: &str) -> Option<&'static str> {
-    let lists = MOOT.into_iter().chain(["user include"]);
-    let lists = lists.chain(CONDITIONS.iter().map(|(names, ..)| *names));
-    let names = lists
+fn listed_names() -> impl Iterator<Item = &'static str> {
+    let lists = MOOT
+        .into_iter()
+        .chain(CONDITIONS.iter().map(|(names, ..)| *names));
+    lists
         .flat_map(|names| names.split(' '))
         .chain(InertParameters::names())
+}
+
+/// `name`, if it is a directive that is moot or refused.
+pub(super) fn listed_name(name: &str) -> Option<&'static str> {
+    listed_names().find(|known| *known == name)
+}
+
+/// The directive or setting that a misspelt name most likely means.
+pub(super) fn similar(name: &str) -> Option<&'static str> {
+    let names = listed_names()
+        .chain(["user", "include"])
         .chain(Setting::all().iter().map(|row| &*row.name));
     // A line of junk may be long, and the comparison takes quadratic time.
     let name: String = name.chars().take(64).collect();

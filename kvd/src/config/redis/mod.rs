@@ -5,6 +5,7 @@
 
 mod arguments;
 mod directives;
+mod live;
 mod reader;
 mod remarks;
 #[cfg(test)]

@@ -190,14 +190,12 @@ impl Translation {
                     )),
                     _ => Some(format!("{name} {text}")),
                 },
-                _ if name == "maxmemory-policy" => {
-                    inert.keep("maxmemory-policy", &value);
-                    inert.check_eviction(maxmemory).err()
-                }
-                _ => inert
-                    .set(name, &value)
-                    .err()
-                    .map(|why| format!("{name}: {why}")),
+                _ => match inert.accept(name, &directive.args.join(" ".as_ref()).to_string_lossy())
+                {
+                    Err(why) => Some(format!("{name}: {why}")),
+                    Ok(()) if name == "maxmemory-policy" => inert.check_eviction(maxmemory).err(),
+                    Ok(()) => None,
+                },
             };
             refusals.extend(refusal.map(|text| (*at, format!("{origin}{text}"))));
         }

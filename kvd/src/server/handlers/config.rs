@@ -8,8 +8,7 @@ use kvd_core::command::session::effect::Config;
 use kvd_core::keyspace::DATABASES;
 use kvd_core::resp::{Reply, glob};
 
-use crate::config::Setting;
-use crate::config::Values;
+use crate::config::{InertParameters, Setting, Values};
 use crate::push::INBOX_BYTES_MAX;
 use crate::server::Host;
 use crate::server::connection::Session;
@@ -41,10 +40,9 @@ impl<S: Host> Session<S> {
         // Redis checks all names before any value.
         let mut names = Vec::new();
         for (given, _) in pairs {
-            let Some(&name) = current
-                .keys()
-                .find(|name| is_spelling(given.as_bytes(), name))
-            else {
+            let mut known = current.keys().copied();
+            let reported = known.find(|name| is_spelling(given.as_bytes(), name));
+            let Some(name) = reported.or_else(|| InertParameters::directive_named(given)) else {
                 return Err(Reply::error(format!(
                     "ERR Unknown option or number of arguments for CONFIG SET - '{given}'"
                 )));
@@ -60,17 +58,12 @@ impl<S: Host> Session<S> {
             }
             names.push(name);
         }
-        let tls_name = names.iter().copied().find(|name| name.starts_with("tls-"));
+        let is_of_tls = |name: &&str| name.starts_with("tls-") && Setting::find(name).is_some();
+        let tls_name = names.iter().copied().find(is_of_tls);
         let (mut values, mut options) = (Values::clone(&before), Vec::new());
+        let mut remarks = Vec::new();
         for (name, (given, value)) in names.into_iter().zip(pairs) {
             let value = String::from_utf8_lossy(value);
-            if values
-                .inert
-                .set(name, &value)
-                .map_err(|reason| set_failed(given, reason))?
-            {
-                continue;
-            }
             match Setting::find(name) {
                 // Tools write back what CONFIG GET gave them.
                 _ if name == BACKEND_OPTION && pairs.len() == 1 && current[name] == value => {}
@@ -79,8 +72,11 @@ impl<S: Host> Session<S> {
                 Some(setting) => setting
                     .change(&mut values, &value)
                     .map_err(|reason| set_failed(given, &reason))?,
-                None if current[name].eq_ignore_ascii_case(&value) => {}
-                None => return Err(set_failed(given, "can't set immutable config")),
+                None if name == "databases" && current[name] == value => {}
+                None => remarks.extend(
+                    (values.inert.change(name, &value))
+                        .map_err(|reason| set_failed(given, &reason))?,
+                ),
             }
         }
         (values.inert.check_eviction(values.maxmemory))
@@ -110,6 +106,9 @@ impl<S: Host> Session<S> {
             tls.install(credentials);
         }
         self.shared.change_settings(values);
+        for remark in remarks {
+            tracing::warn!("CONFIG SET: {remark}");
+        }
         Ok(())
     }
 }
@@ -130,7 +129,7 @@ fn get(settings: &Values, patterns: &[Bytes]) -> Reply {
     Reply::Map(matching.collect())
 }
 
-/// Every setting, and the Redis parameters that clients ask for and that are fixed in kvd.
+/// Every setting, and Redis's parameters. The fixed ones say what kvd does, whatever was asked for.
 fn parameters(settings: &Values) -> BTreeMap<&'static str, String> {
     let output_limits =
         format!("normal {REPLY_BYTES_MAX} 0 0 slave 0 0 0 pubsub {INBOX_BYTES_MAX} 0 0");

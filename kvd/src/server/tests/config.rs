@@ -11,7 +11,7 @@ async fn immutable_settings_can_be_read_but_not_set() {
     });
     let mut client = world.client();
     for (name, value) in [
-        ("appendfsync", "always"),
+        ("databases", "16"),
         ("bind", "::1"),
         ("dir", "/data"),
         ("enable-debug-command", "local"),
@@ -73,4 +73,47 @@ async fn config_set_passes_backend_options_to_the_engine() {
     client.says("CONFIG GET timeout\r\n", timeout).await;
     let written = "*2\r\n$7\r\nTimeOut\r\n$1\r\n6\r\n";
     client.says("CONFIG GET TimeOut\r\n", written).await;
+}
+
+#[tokio::test]
+async fn config_set_accepts_what_a_file_would() {
+    let world = World::new();
+    let mut client = world.client();
+    for (name, value, shown) in [
+        ("hz", "50", Some("50")),
+        ("replica-priority", "0", Some("0")),
+        ("repl-timeout", "7", Some("7")),
+        ("save", "\"900 1\"", Some("")),
+        ("appendfsync", "everysec", Some("always")),
+        ("appendonly", "no", Some("yes")),
+        ("maxmemory-policy", "allkeys-lru", Some("noeviction")),
+        ("masterauth", "secret", None),
+    ] {
+        client
+            .says(&format!("CONFIG SET {name} {value}\r\n"), "+OK\r\n")
+            .await;
+        let told = shown.map_or("*0\r\n".to_owned(), |shown| {
+            format!(
+                "*2\r\n${}\r\n{name}\r\n${}\r\n{shown}\r\n",
+                name.len(),
+                shown.len()
+            )
+        });
+        client.says(&format!("CONFIG GET {name}\r\n"), &told).await;
+    }
+    for (pair, cause) in [
+        ("hz often", "integer"),
+        ("save 60", "pairs"),
+        ("appendfsync sometimes", "everysec"),
+        ("min-replicas-to-write 1", "majority"),
+        ("dbfilename a.rdb", "kvd export"),
+        ("daemonize yes", "immutable"),
+        ("maxmemory 1gb", "never evicts"),
+    ] {
+        client.send(&format!("CONFIG SET {pair}\r\n")).await;
+        let line = client.line().await;
+        assert!(line.starts_with("-ERR") && line.contains(cause), "{line}");
+    }
+    let both = "CONFIG SET maxmemory 1gb maxmemory-policy noeviction\r\n";
+    client.says(both, "+OK\r\n").await;
 }

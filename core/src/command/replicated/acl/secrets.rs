@@ -28,7 +28,12 @@ pub fn redacted<'a>(args: &[&'a [u8]]) -> Vec<&'a [u8]> {
     } else if is(name, "MIGRATE") {
         options = &[("AUTH", 1), ("AUTH2", 2)];
     } else if is(name, "CONFIG") && is(name + 1, "SET") {
-        options = &[("requirepass", 1), ("masterauth", 1)];
+        options = &[
+            ("requirepass", 1),
+            ("masterauth", 1),
+            ("primaryauth", 1),
+            ("tls-client-key-file-pass", 1),
+        ];
     }
     for (option, count) in options {
         for at in (name + 1..args.len()).filter(|at| is(*at, option)) {
