@@ -29,6 +29,7 @@ mod policy;
 mod redis;
 #[cfg(test)]
 mod reference;
+mod repeatable;
 mod resolved;
 mod sentinel;
 mod setting;

@@ -26,6 +26,8 @@ pub(crate) struct Setting {
 pub(super) enum Attribute {
     /// CONFIG SET can change it.
     Live,
+    /// Its values add up, so no source overrides another as a whole.
+    Additive,
     /// The flag alone means `yes`.
     Switch,
     /// It is an argument without a flag.

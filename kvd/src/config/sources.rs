@@ -4,6 +4,7 @@ use std::ffi::{OsStr, OsString};
 use std::path::{Path, PathBuf};
 
 use super::redis::{self, Directive, Translation};
+use super::setting::Attribute;
 use super::syntax::Form;
 use super::{ConfigError, Setting, TextFile, Values, file};
 
@@ -112,6 +113,7 @@ impl Sources {
             // Templates leave unused variables empty. An empty member list or path remains an
             // error: the default would bootstrap a cluster, or start without the data or secret.
             let is_optional = setting.shorthand_for().is_some()
+                || setting.is(&Attribute::Additive)
                 || !matches!(setting.form, Form::List(_) | Form::Path(_) | Form::Text(_));
             if !(value.is_empty() && is_optional) {
                 let (items, origin) = (setting.items_of(value), format!("{variable}: "));
@@ -202,10 +204,11 @@ impl Sources {
 
 impl Assignment {
     fn is_overridden_by(&self, source: &[Assignment]) -> bool {
-        source.iter().any(|high| {
-            let name = high.setting.name.as_str();
-            self.setting.name == name || self.setting.shorthand_for() == Some(name)
-        })
+        !self.setting.is(&Attribute::Additive)
+            && source.iter().any(|high| {
+                let name = high.setting.name.as_str();
+                self.setting.name == name || self.setting.shorthand_for() == Some(name)
+            })
     }
 }
 

@@ -52,7 +52,7 @@ pub(super) enum Invalid {
     Other(String),
 }
 
-fn utf8(item: &OsString) -> Result<&str, Invalid> {
+pub(super) fn utf8(item: &OsString) -> Result<&str, Invalid> {
     item.to_str()
         .ok_or_else(|| Invalid::Other("not valid UTF-8".to_owned()))
 }

@@ -20,7 +20,7 @@ use super::{
     ELECTION_TIMEOUT, HEARTBEAT, InertParameters, LOG_BYTES, LogLevel, MemoryPlan, RAFT_ADDR,
     RaftTls, ReadLevel, RedirectMode, address, archive, engine_option, members,
 };
-use crate::push::Events;
+use crate::push::{Events, OutputLimit};
 
 const I32_MAX: i128 = i32::MAX as i128;
 const I64_MAX: i128 = i64::MAX as i128;
@@ -63,6 +63,7 @@ macro_rules! settings {
                 get: |values| $syntax.show(&values.$field),
                 set: |values, items| $syntax.parse_items(items).map(|value| values.$field = value),
             },)+)+];
+            rows.extend(super::repeatable::rows());
             rows.extend(shorthands());
             rows
         }
@@ -74,6 +75,8 @@ settings! {
         /// The hosts that `bind` lists besides that of `addr`. A leading `-` makes one optional.
         other_hosts: Vec<String> = Vec::new();
         inert: InertParameters = InertParameters::default();
+        /// The class `pubsub` of `client-output-buffer-limit`.
+        subscriber_limit: OutputLimit = OutputLimit::default();
         /// `backend_opt`, with the sizes that the memory plan adds.
         backend_options: Vec<(String, String)> = Vec::new();
         limits: ConfigLimits = ConfigLimits::for_entry_bytes(ENTRY_BYTES_DEFAULT);

@@ -1,19 +1,50 @@
 //! A bounded queue of push messages for one client.
 
 use std::collections::VecDeque;
-use std::sync::atomic::AtomicBool;
-use std::sync::atomic::Ordering::SeqCst;
+use std::sync::atomic::Ordering::{Relaxed, SeqCst};
+use std::sync::atomic::{AtomicBool, AtomicUsize};
 use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::task::AtomicWaker;
 use kvd_core::pubsub::Message;
+use tokio::time::Instant;
 
-/// The most bytes queued for one client. As in Redis, a slower client is disconnected.
+/// The most bytes queued for one client, by default. As in Redis, a slower client is disconnected.
 pub const INBOX_BYTES_MAX: usize = 32 << 20;
 
 /// The memory overhead of a queued message.
 const PUSH_BYTES: usize = 128;
+
+/// When a subscriber counts as too slow. As in Redis, a size of 0 is no limit.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct OutputLimit {
+    pub(crate) hard_bytes: usize,
+    /// The backlog may exceed this for `soft_time`.
+    pub(crate) soft_bytes: usize,
+    pub(crate) soft_time: Duration,
+}
+
+impl Default for OutputLimit {
+    fn default() -> Self {
+        OutputLimit {
+            hard_bytes: INBOX_BYTES_MAX,
+            soft_bytes: 0,
+            soft_time: Duration::ZERO,
+        }
+    }
+}
+
+impl OutputLimit {
+    /// The hard limit as a bound.
+    pub(crate) fn bytes_max(&self) -> usize {
+        match self.hard_bytes {
+            0 => usize::MAX,
+            bytes => bytes,
+        }
+    }
+}
 
 /// A push message.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -56,7 +87,7 @@ impl Push {
     }
 }
 
-/// The inbox exceeded [`INBOX_BYTES_MAX`].
+/// The inbox exceeded its limit, by default [`INBOX_BYTES_MAX`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Overflow;
 
@@ -71,6 +102,8 @@ pub struct Inbox {
     key_filter: Mutex<Option<KeyFilter>>,
     /// The client has registered keys for a read whose reply is not complete yet.
     pub(super) is_reading: AtomicBool,
+    /// The output that the connection holds and its socket has not accepted yet.
+    unsent_bytes: AtomicUsize,
     /// Wakes the connection.
     wake: Arc<AtomicWaker>,
 }
@@ -80,6 +113,26 @@ struct Waiting {
     pushes: VecDeque<Push>,
     bytes: usize,
     overflown: bool,
+    /// The hard limit of the last Pub/Sub message among them. An invalidation must not undercut it.
+    bytes_max: usize,
+    /// Since when the backlog has exceeded the soft limit.
+    above_soft_since: Option<Instant>,
+}
+
+impl Waiting {
+    /// Whether the backlog has been above the soft limit for too long, now that `added` bytes join it.
+    fn exceeds_soft(&mut self, limit: &OutputLimit, unsent_bytes: usize, added: usize) -> bool {
+        let before = unsent_bytes + self.bytes + self.pushes.front().map_or(0, Push::bytes);
+        if before <= limit.soft_bytes {
+            self.above_soft_since = None;
+        }
+        before + added > limit.soft_bytes
+            && self
+                .above_soft_since
+                .get_or_insert_with(Instant::now)
+                .elapsed()
+                > limit.soft_time
+    }
 }
 
 impl Inbox {
@@ -90,6 +143,7 @@ impl Inbox {
             waiting: Mutex::default(),
             key_filter: Mutex::default(),
             is_reading: AtomicBool::new(false),
+            unsent_bytes: AtomicUsize::new(0),
             wake,
         }
     }
@@ -113,15 +167,28 @@ impl Inbox {
 
     /// Queues a message and wakes the connection. Never waits for the client.
     pub fn put(&self, push: Push) {
+        self.put_within(push, None);
+    }
+
+    /// The same, under the limit for subscribers if there is one.
+    pub(super) fn put_within(&self, push: Push, limit: Option<&OutputLimit>) {
         let mut waiting = self.lock();
         if waiting.overflown {
             return;
+        }
+        let (mut bytes_max, mut is_late) = (INBOX_BYTES_MAX.max(waiting.bytes_max), false);
+        if let Some(limit) = limit {
+            bytes_max = limit.bytes_max();
+            waiting.bytes_max = bytes_max;
+            let unsent_bytes = self.unsent_bytes.load(Relaxed);
+            is_late =
+                limit.soft_bytes > 0 && waiting.exceeds_soft(limit, unsent_bytes, push.bytes());
         }
         // The first message is not counted, so a single one may exceed the limit.
         if !waiting.pushes.is_empty() {
             waiting.bytes += push.bytes();
         }
-        if waiting.bytes > INBOX_BYTES_MAX {
+        if waiting.bytes > bytes_max || is_late {
             *waiting = Waiting {
                 overflown: true,
                 ..Waiting::default()
@@ -131,6 +198,16 @@ impl Inbox {
         }
         drop(waiting);
         self.interrupt();
+    }
+
+    /// Notes the size of the connection's pending output, which counts towards the soft limit.
+    pub(crate) fn report_unsent(&self, bytes: usize) {
+        self.unsent_bytes.store(bytes, Relaxed);
+    }
+
+    /// Whether messages were dropped, so that the client must be closed.
+    pub(crate) fn has_overflown(&self) -> bool {
+        self.any() && self.lock().overflown
     }
 
     /// Wakes the connection as a message would.
@@ -162,7 +239,9 @@ impl Inbox {
         if waiting.overflown {
             return Err(Overflow);
         }
-        Ok(std::mem::take(&mut *waiting).pushes)
+        waiting.bytes = 0;
+        waiting.bytes_max = 0;
+        Ok(std::mem::take(&mut waiting.pushes))
     }
 
     fn lock(&self) -> MutexGuard<'_, Waiting> {

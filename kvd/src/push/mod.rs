@@ -16,7 +16,7 @@ pub use topics::Topics;
 pub use tracking::{Noted, Reader, Tracking};
 
 pub(crate) use self::awaited::{AwaitedKeys, Queued};
-pub(crate) use self::inbox::KeyFilter;
+pub(crate) use self::inbox::{KeyFilter, OutputLimit};
 pub(crate) use self::monitor::Monitors;
 pub(crate) use self::tracking::probe::Probe;
 pub(crate) use self::tracking::script_reads::ScriptReads;

@@ -12,7 +12,7 @@ use kvd_core::resp::glob;
 
 use super::Monitors;
 use super::events::Events;
-use super::inbox::{Inbox, Push};
+use super::inbox::{Inbox, OutputLimit, Push};
 
 /// Inboxes by client id.
 type Subscribers = BTreeMap<u64, Arc<Inbox>>;
@@ -23,6 +23,7 @@ pub struct Topics {
     subscriptions: Mutex<Subscriptions>,
     /// The enabled keyspace notifications.
     events: AtomicU16,
+    limit: Mutex<OutputLimit>,
     pub(super) monitors: Monitors,
 }
 
@@ -72,12 +73,23 @@ impl Topics {
 
     /// Delivers one of the node's own messages, on any channel, to the clients whose id is `wanted`.
     pub(crate) fn publish_to(&self, message: &Message, wanted: impl Fn(u64) -> bool) -> usize {
+        let limit = self.output_limit();
         self.for_each_receiver(message, wanted, |inbox, pattern| {
-            inbox.put(Push::Message {
+            let push = Push::Message {
                 pattern: pattern.cloned(),
                 message: message.clone(),
-            });
+            };
+            inbox.put_within(push, Some(&limit));
         })
+    }
+
+    /// When a subscriber counts as too slow.
+    pub(crate) fn output_limit(&self) -> OutputLimit {
+        *self.limit.lock().expect("no panic while held")
+    }
+
+    pub(crate) fn set_output_limit(&self, limit: OutputLimit) {
+        *self.limit.lock().expect("no panic while held") = limit;
     }
 
     /// Wakes the subscribers of shard channels, whose slots may have moved.

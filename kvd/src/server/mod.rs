@@ -221,6 +221,7 @@ fn configure(settings: &Values, audience: &Audience, scripts: &Scripts) {
     scripts.running.set_threshold(settings.busy_reply_threshold);
     scripts.report_at_most(settings.redis_version);
     audience.topics.tell_events(settings.notify_keyspace_events);
+    audience.topics.set_output_limit(settings.subscriber_limit);
     let tracking = &audience.tracking;
     tracking.limit_keys(settings.tracking_table_max_keys);
 }

@@ -154,6 +154,11 @@ fn continues(name: &str, word: &OsStr) -> bool {
             matches!(host, "*" | "::*" | "localhost") || host.parse::<IpAddr>().is_ok()
         }
         "save" | "oom-score-adj-values" | "latency-tracking-info-percentiles" => is_numbers(word),
+        "client-output-buffer-limit" => {
+            let classes = ["normal", "pubsub", "replica", "slave"];
+            text.starts_with(|c: char| c.is_ascii_digit())
+                || classes.iter().any(|class| text.eq_ignore_ascii_case(class))
+        }
         // A path is the data directory.
         _ => takes_several(name) && !is_long_flag(word) && !text.starts_with(['/', '.']),
     }

@@ -65,7 +65,7 @@ const REPLICATION: &str = "availability-zone bind-source-addr cluster-allow-pubs
 const MEMORY: &str = "active-defrag-cycle-max active-defrag-cycle-min active-defrag-cycle-us \
     active-defrag-ignore-bytes active-defrag-max-scan-fields active-defrag-threshold-lower \
     active-defrag-threshold-upper active-expire-effort activedefrag activerehashing \
-    array-slice-size array-sparse-kmax array-sparse-kmin client-output-buffer-limit dict-resizing \
+    array-slice-size array-sparse-kmax array-sparse-kmin dict-resizing \
     disable-thp enable-keymeta-runtime-registration enable-module-command enable-protected-configs \
     hash-max-zipmap-entries hash-max-zipmap-value hash-seed jemalloc-bg-thread \
     key-memory-histograms lazyexpire-nested-arbitrary-keys lfu-decay-time lfu-log-factor \

@@ -379,3 +379,31 @@ fn the_notice_says_what_replaces_an_effect_that_users_rely_on() {
     let flagged = start(&["--dbfilename", "a.rdb"], "").unwrap();
     assert!(flagged.warnings[0].contains("kvd export"));
 }
+
+#[test]
+fn the_classes_of_output_limits_add_up() {
+    let name = "client-output-buffer-limit";
+    let text = format!("{name} pubsub 2mb 1mb 180\n{name} replica 256mb 64mb 60");
+    let flags = [
+        "--client-output-buffer-limit",
+        "normal",
+        "0",
+        "0",
+        "0",
+        "data",
+    ];
+    let node = load_with(&text, &flags, "").unwrap();
+    assert!(shown(&node, name).ends_with("pubsub 2097152 1048576 180"));
+    assert_eq!(node.values.directory, Path::new("data"));
+    assert_eq!(node.warnings, [""; 0]);
+    let node = load_with(&text, &["--client-output-buffer-limit", "pubsub 0 0 0"], "").unwrap();
+    assert!(shown(&node, name).ends_with("pubsub 0 0 0"));
+    assert!(load(format!("{name} normal 1mb 0 0")).unwrap().warnings[0].contains("normal"));
+    for value in ["pubsub 1mb 0", "pubsb 1 0 0", "pubsub much 0 0"] {
+        assert!(
+            load(format!("{name} {value}"))
+                .unwrap_err()
+                .contains("line 1: ")
+        );
+    }
+}

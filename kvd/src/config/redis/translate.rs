@@ -7,6 +7,7 @@ use super::directives::{Treatment, similar, takes_several, treatment};
 use super::remarks::remark;
 use super::{Directive, reader};
 use crate::config::address::{is_off, join, split};
+use crate::config::setting::Attribute;
 use crate::config::sources::Assignment;
 use crate::config::syntax::Form;
 use crate::config::text_file::check_blanks;
@@ -109,7 +110,10 @@ impl Translation {
     fn assign(&mut self, setting: &'static Setting, directive: Directive) {
         let value = directive.value();
         let name = &*setting.name;
-        self.remarks.remove(name);
+        let adds = setting.is(&Attribute::Additive);
+        if !adds {
+            self.remarks.remove(name);
+        }
         self.remarks.extend(match name {
             "maxmemory" if value != "0" => {
                 Some((name, "is kvd's memory budget, and does not limit the data"))
@@ -118,13 +122,21 @@ impl Translation {
                 name,
                 "makes this node a whole cluster with all slots, not one shard",
             )),
+            "client-output-buffer-limit"
+                if value.starts_with("normal") && !value.starts_with("normal 0 0") =>
+            {
+                Some((
+                    name,
+                    "closes no normal client: kvd pauses one that does not read its replies",
+                ))
+            }
             _ => None,
         });
         let Directive { args, origin, .. } = directive;
-        let is_same = |old: &mut Assignment| old.setting.name == name;
+        let is_same = |old: &mut Assignment| !adds && old.setting.name == name;
         let old = self.assignments.extract_if(.., is_same).next();
         let items = match setting.form {
-            Form::List(_) => {
+            Form::List(_) if !adds => {
                 let new = args.into_iter().flat_map(|arg| setting.items_of(arg));
                 old.into_iter()
                     .flat_map(|old| old.items)

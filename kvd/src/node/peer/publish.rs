@@ -22,8 +22,10 @@ use crate::routing::Routing;
 /// The size limit of one request, unless a single message is larger.
 const REQUEST_BYTES_MAX: usize = 1 << 20;
 
-/// The size limit of a member's outbox; further messages are dropped.
-const WAITING_BYTES_MAX: usize = 32 << 20;
+/// The size limit of a member's outbox is that of a subscriber, within these bounds. Further messages
+/// are dropped.
+const WAITING_BYTES_MIN: usize = 32 << 20;
+const WAITING_BYTES_MAX: usize = 1 << 30;
 
 /// The request timeout. The transport detects a dead member sooner.
 const PATIENCE: Duration = Duration::from_secs(30);
@@ -81,9 +83,9 @@ struct Outbox {
 }
 
 impl Outbox {
-    fn add(&mut self, message: &Message, member: &str) {
+    fn add(&mut self, message: &Message, member: &str, bytes_max: usize) {
         let bytes = message.bytes();
-        if self.bytes > 0 && self.bytes + bytes > WAITING_BYTES_MAX {
+        if self.bytes > 0 && self.bytes + bytes > bytes_max {
             if !std::mem::replace(&mut self.losing, true) {
                 tracing::warn!(%member, "dropping published messages: the member is too slow");
             }
@@ -151,6 +153,10 @@ impl Publisher {
                 () = self.wake.notified() => tokio::task::yield_now().await,
             }
             let messages = self.take();
+            let limit = self.audience.topics.output_limit();
+            let bytes_max = limit
+                .bytes_max()
+                .clamp(WAITING_BYTES_MIN, WAITING_BYTES_MAX);
             let mut members = core.members();
             members.retain(|(id, _)| *id != core.id);
             let own = members.len();
@@ -161,7 +167,7 @@ impl Publisher {
                 // A node of another cluster admits only calls that are meant for any node.
                 let target = if is_own { id } else { 0 };
                 for message in messages.iter().filter(|message| is_own || !message.shard) {
-                    outbox.add(message, &member.name);
+                    outbox.add(message, &member.name, bytes_max);
                 }
                 if outbox.sending || outbox.messages.is_empty() {
                     continue;
@@ -202,7 +208,7 @@ mod tests {
     fn messages_go_out_in_order_as_many_as_fit() {
         let mut outbox = Outbox::default();
         for bytes in [1, 2, REQUEST_BYTES_MAX, 3] {
-            outbox.add(&message(bytes), "node1");
+            outbox.add(&message(bytes), "node1", WAITING_BYTES_MIN);
         }
         let lengths = |messages: Vec<Message>| -> Vec<usize> {
             messages
@@ -220,9 +226,9 @@ mod tests {
     fn the_outbox_of_a_member_is_bounded() {
         let mut outbox = Outbox::default();
         for _ in 0..100 {
-            outbox.add(&message(1 << 20), "node1");
+            outbox.add(&message(1 << 20), "node1", WAITING_BYTES_MIN);
         }
-        assert!(outbox.losing && outbox.bytes <= WAITING_BYTES_MAX);
+        assert!(outbox.losing && outbox.bytes <= WAITING_BYTES_MIN);
         let kept = outbox.messages.len();
         while !outbox.take().is_empty() {}
         assert!(kept < 32 && !outbox.losing);

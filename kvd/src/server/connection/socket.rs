@@ -19,6 +19,7 @@ use std::time::Duration;
 
 use bytes::{Buf as _, BytesMut};
 use futures_util::FutureExt as _;
+use kvd_core::command::session::effect::ClientKind;
 use kvd_core::resp::OutputBuffer;
 use tokio::io::{AsyncReadExt as _, AsyncWrite as _, AsyncWriteExt as _};
 use tokio::time::{Instant, timeout, timeout_at};
@@ -148,6 +149,7 @@ impl Socket {
         buffers.query.store(self.unprocessed_bytes(), Relaxed);
         buffers.query_free.store(free, Relaxed);
         buffers.output.store(self.out.len(), Relaxed);
+        self.entry.inbox.report_unsent(self.out.len());
         buffers
             .output_free
             .store(self.out.spare_capacity(), Relaxed);
@@ -250,7 +252,8 @@ impl Socket {
         Poll::Ready(Ok(()))
     }
 
-    /// Waits for one write or, with `read_ahead`, one read. Fails when the client is killed.
+    /// Waits for one write or, with `read_ahead`, one read. Fails when the client is killed, or has
+    /// fallen too far behind its push messages.
     async fn transfer(&mut self, read_ahead: bool) -> Result<Progress, Disconnected> {
         poll_fn(|cx| {
             self.entry.waker.register(cx.waker());
@@ -259,6 +262,10 @@ impl Socket {
             }
             if self.has_output() && self.poll_send(cx)?.is_ready() {
                 return Poll::Ready(Ok(Progress::Sent));
+            }
+            if self.has_output() && self.entry.inbox.has_overflown() {
+                tracing::warn!(client = %self.entry.addr, "closing a slow subscriber");
+                return Poll::Ready(Err(Disconnected));
             }
             if read_ahead && !self.eof {
                 return self.poll_read_ahead(cx).map_ok(|()| Progress::Received);
@@ -315,6 +322,10 @@ impl Socket {
             match timeout_at(deadline, self.transfer_within_limit()).await {
                 Ok(Ok(Progress::Sent)) => return Ok(()),
                 Ok(Ok(Progress::Received)) if input_counts => deadline = self.stall_deadline(),
+                // The output limit decides how long a subscriber may pause.
+                Err(_) if input_counts && self.entry.kind() == ClientKind::PubSub => {
+                    deadline = self.stall_deadline();
+                }
                 Ok(Ok(Progress::Received)) | Err(_) => {}
                 Ok(Err(error)) => return Err(error),
             }

@@ -3,13 +3,11 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use kvd_core::command::REPLY_BYTES_MAX;
 use kvd_core::command::session::effect::Config;
 use kvd_core::keyspace::DATABASES;
 use kvd_core::resp::{Reply, glob};
 
 use crate::config::{InertParameters, Setting, Values};
-use crate::push::INBOX_BYTES_MAX;
 use crate::server::Host;
 use crate::server::connection::Session;
 use crate::tls::Credentials;
@@ -131,13 +129,10 @@ fn get(settings: &Values, patterns: &[Bytes]) -> Reply {
 
 /// Every setting, and Redis's parameters. The fixed ones say what kvd does, whatever was asked for.
 fn parameters(settings: &Values) -> BTreeMap<&'static str, String> {
-    let output_limits =
-        format!("normal {REPLY_BYTES_MAX} 0 0 slave 0 0 0 pubsub {INBOX_BYTES_MAX} 0 0");
     let fixed = [
         // A write is on the disks of a majority before its reply.
         ("appendfsync", "always"),
         ("appendonly", "yes"),
-        ("client-output-buffer-limit", output_limits.as_str()),
         ("databases", &DATABASES.to_string()),
         ("maxmemory-policy", "noeviction"),
         ("save", ""),

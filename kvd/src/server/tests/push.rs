@@ -103,6 +103,60 @@ async fn a_subscriber_that_does_not_keep_up_is_closed() {
     assert!(heard.len() < sent * long.len());
 }
 
+/// A subscriber of `a` that reads nothing more, under this limit.
+async fn paused_subscriber(world: &World, limit: &str) -> Client {
+    let mut client = world.client();
+    let set = |value: &str| format!("CONFIG SET client-output-buffer-limit \"{value}\"\r\n");
+    client.says(&set(limit), "+OK\r\n").await;
+    client.says(&set("normal 0 0 0"), "+OK\r\n").await;
+    let confirmed = "*3\r\n$9\r\nsubscribe\r\n$1\r\na\r\n:1\r\n";
+    client.says("SUBSCRIBE a\r\n", confirmed).await;
+    client
+}
+
+/// Publishes messages of 1 MiB, and lets `seconds` pass.
+async fn publish_mib(world: &World, count: usize, seconds: u64) {
+    let long = Bytes::from(vec![b'x'; 1 << 20]);
+    for _ in 0..count {
+        world.publish("a", long.clone());
+        tokio::task::yield_now().await;
+    }
+    tokio::time::sleep(Duration::from_secs(seconds)).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_raised_output_limit_keeps_a_paused_subscriber() {
+    for limit in ["pubsub 512mb 256mb 180", "pubsub 0 0 0"] {
+        let world = World::new();
+        let mut client = paused_subscriber(&world, limit).await;
+        publish_mib(&world, 60, 170).await;
+        let mut payload = vec![0; (1 << 20) + 2];
+        for _ in 0..60 {
+            client
+                .hears("*3\r\n$7\r\nmessage\r\n$1\r\na\r\n$1048576\r\n")
+                .await;
+            client.0.read_exact(&mut payload).await.unwrap();
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_subscriber_is_closed_at_its_hard_limit_and_after_its_soft_one() {
+    let world = World::new();
+    let _client = paused_subscriber(&world, "pubsub 4mb 0 0").await;
+    publish_mib(&world, 4, 1).await;
+    assert_eq!(world.server.connected(), 1);
+    publish_mib(&world, 4, 1).await;
+    assert_eq!(world.server.connected(), 0);
+
+    let _client = paused_subscriber(&world, "pubsub 64mb 2mb 10").await;
+    publish_mib(&world, 3, 8).await;
+    publish_mib(&world, 1, 3).await;
+    assert_eq!(world.server.connected(), 1);
+    publish_mib(&world, 1, 1).await;
+    assert_eq!(world.server.connected(), 0);
+}
+
 #[tokio::test]
 async fn a_transaction_may_subscribe_and_publish() {
     let world = World::new();

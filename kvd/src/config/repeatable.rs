@@ -1,0 +1,66 @@
+//! The settings whose values add up, over all lines and sources, as Redis's directives do.
+
+use std::ffi::OsString;
+use std::time::Duration;
+
+use super::setting::Attribute::{Additive, Defaults, Live};
+use super::syntax::{Form, Invalid, utf8};
+use super::units::parse_size;
+use super::{Setting, Values};
+use crate::push::OutputLimit;
+
+const SECTION: &str = "Repeatable Redis directives";
+
+pub(super) fn rows() -> Vec<Setting> {
+    vec![Setting {
+        name: "client-output-buffer-limit".to_owned(),
+        section: SECTION,
+        help: "With the class pubsub, close a subscriber whose unread messages exceed HARD, or SOFT \
+               for longer than SECONDS; 0 means no limit. Other classes have no effect",
+        form: Form::Text("CLASS HARD SOFT SECONDS"),
+        attributes: &[Additive, Live, Defaults("pubsub 32mb 0 0")],
+        get: show_output_limits,
+        set: set_output_limits,
+    }]
+}
+
+fn show_output_limits(values: &Values) -> String {
+    let (normal, pubsub) = (kvd_core::command::REPLY_BYTES_MAX, values.subscriber_limit);
+    format!(
+        "normal {normal} 0 0 slave 0 0 0 pubsub {} {} {}",
+        pubsub.hard_bytes,
+        pubsub.soft_bytes,
+        pubsub.soft_time.as_secs()
+    )
+}
+
+/// The errors are Redis's.
+fn set_output_limits(values: &mut Values, items: &[OsString]) -> Result<(), Invalid> {
+    let invalid = |what: &str| Invalid::Other(format!("{what} in buffer limit configuration."));
+    let size = |text: &str| parse_size(text).and_then(|bytes| usize::try_from(bytes).ok());
+    for item in items {
+        let text = utf8(item)?.to_ascii_lowercase();
+        let words: Vec<&str> = text.split_whitespace().collect();
+        let (classes @ [_, ..], []) = words.as_chunks::<4>() else {
+            return Err(invalid("Wrong number of arguments"));
+        };
+        for &[class, hard, soft, seconds] in classes {
+            if !matches!(class, "normal" | "pubsub" | "replica" | "slave") {
+                return Err(invalid("Invalid client class specified"));
+            }
+            let (Some(hard_bytes), Some(soft_bytes), Ok(seconds)) =
+                (size(hard), size(soft), seconds.parse())
+            else {
+                return Err(invalid("Error in hard, soft or soft_seconds setting"));
+            };
+            if class == "pubsub" {
+                values.subscriber_limit = OutputLimit {
+                    hard_bytes,
+                    soft_bytes,
+                    soft_time: Duration::from_secs(seconds),
+                };
+            }
+        }
+    }
+    Ok(())
+}
