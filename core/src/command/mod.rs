@@ -46,6 +46,7 @@ pub use self::session::server::time_reply;
 pub use self::table::behaviour::Role;
 pub use self::table::columns::has_block_option;
 pub use self::table::reference::reference;
+pub use self::table::renames::Renames;
 pub use self::table::spec::{Call, Flags, Group, Keys, Kind, REPLY_BYTES_MAX, Spec};
 
 /// Why a command gave no ordinary reply.

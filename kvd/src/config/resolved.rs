@@ -10,7 +10,8 @@ use super::sources::Merged;
 use super::text_file::read_password;
 use super::{
     ConfigError, ConfigLimits, ELECTION_TIMEOUT, HEARTBEAT, LogFormat, RaftTls, RedisFiles,
-    Released, Sources, Values, engine_option, is_loopback, members, reachable, tls, users,
+    Released, Sources, Values, engine_option, is_loopback, members, reachable, repeatable, tls,
+    users,
 };
 
 /// All settings of a node and its server.
@@ -47,6 +48,7 @@ impl NodeConfig {
         values.inert = redis.check(values.maxmemory)?;
         redis.complete(&mut values, &given, as_redis);
         warnings.extend(redis.notice());
+        warnings.extend(repeatable::renames_warning(&values));
         let has_directory = given.contains(&"dir")
             || given.contains(&"directory")
             || values.directory != Path::new(super::DIRECTORY);

@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
+use kvd_core::command::Renames;
 use kvd_core::level::Redis;
 
 use super::policy::{ENTRY_BYTES, LogFormat};
@@ -77,6 +78,8 @@ settings! {
         inert: InertParameters = InertParameters::default();
         /// The class `pubsub` of `client-output-buffer-limit`.
         subscriber_limit: OutputLimit = OutputLimit::default();
+        /// What `rename-command` has changed.
+        renames: Renames = Renames::default();
         /// `backend_opt`, with the sizes that the memory plan adds.
         backend_options: Vec<(String, String)> = Vec::new();
         limits: ConfigLimits = ConfigLimits::for_entry_bytes(ENTRY_BYTES_DEFAULT);

@@ -61,7 +61,9 @@ impl Resources {
             budgets: Arc::new(Mutex::new(Budgets::new(settings))),
             metrics: Arc::default(),
             audience: Arc::default(),
-            scripts: Arc::new(Scripts::new(settings.script_time_limit)),
+            scripts: Arc::new(
+                Scripts::new(settings.script_time_limit).with_renames(settings.renames.clone()),
+            ),
             access: Arc::default(),
             routing: Arc::default(),
             moved: Arc::default(),

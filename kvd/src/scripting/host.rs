@@ -13,10 +13,12 @@ use super::lua::Host;
 use crate::access::Context;
 
 impl Host for Execution<'_, '_> {
-    fn allows(&self, spec: &Spec, args: &[&[u8]]) -> bool {
-        self.caller
-            .as_ref()
-            .is_none_or(|(_, user)| user.check(spec, args).is_ok())
+    fn allows(&self, args: &[&[u8]]) -> Option<bool> {
+        let restored = self.scripts.renames.restore(args).ok()?;
+        let args = restored.as_deref().unwrap_or(args);
+        let spec = command::lookup(args).ok()?;
+        let caller = self.caller.as_ref();
+        Some(caller.is_none_or(|(_, user)| user.check(spec, args).is_ok()))
     }
 
     fn call(&mut self, args: &[&[u8]], protocol: Protocol) -> Result<Reply, Aborted> {
@@ -42,6 +44,8 @@ impl Host for Execution<'_, '_> {
 
 impl Execution<'_, '_> {
     fn command(&mut self, args: &[&[u8]], protocol: Protocol) -> Result<Reply, Failure> {
+        let restored = self.scripts.renames.restore(args).map_err(|_| unknown())?;
+        let args = restored.as_deref().unwrap_or(args);
         let spec = allowed(args, self.dialect.follows)?;
         self.check_permissions(spec, args)?;
         self.check_slot(spec, args)?;
@@ -138,42 +142,48 @@ impl Execution<'_, '_> {
 
     fn session(&mut self, spec: &Spec, args: &[&[u8]]) -> Result<Reply, Failure> {
         let audience = self.audience;
-        Ok(match command::action(spec, args).ok_or_else(not_allowed)? {
-            Action::Effect(Effect::Reply(reply)) => reply,
-            Action::Select(db) => {
-                match &mut self.data {
-                    Data::Txn(txn, _) => txn.select(db),
-                    Data::View(_, selected) => *selected = db,
+        Ok(
+            match self
+                .scripts
+                .renames
+                .action(spec, args)
+                .ok_or_else(not_allowed)?
+            {
+                Action::Effect(Effect::Reply(reply)) => reply,
+                Action::Select(db) => {
+                    match &mut self.data {
+                        Data::Txn(txn, _) => txn.select(db),
+                        Data::View(_, selected) => *selected = db,
+                    }
+                    Reply::Ok
                 }
-                Reply::Ok
-            }
-            Action::Effect(Effect::Time) => {
-                command::time_reply(self.scripts.unique_time_us(self.now_us()?))
-            }
-            Action::Effect(Effect::Publish(_)) if self.read_only => return Err(read_only()),
-            Action::Effect(Effect::Publish(message)) => {
-                let receivers = audience.topics.receivers(&message);
-                self.effects.publish(message);
-                Reply::Int(receivers as i64)
-            }
-            Action::Effect(Effect::Topics(query)) => super::pubsub_reply(query, audience),
-            // Scripts ask for the version to detect features.
-            Action::Effect(Effect::Info { .. }) => {
-                let version = self.dialect.reports.version();
-                Reply::text(format!("# Server\r\nredis_version:{version}\r\n"))
-            }
-            Action::Art => command::session::server::art(self.dialect.reports),
-            // A script never waits, and no member has its writes yet.
-            Action::Effect(Effect::Wait { .. }) => Reply::Int(0),
-            Action::WaitAof { .. } => Reply::Array(vec![Reply::Int(0), Reply::Int(0)]),
-            _ => return Err(not_allowed().into()),
-        })
+                Action::Effect(Effect::Time) => {
+                    command::time_reply(self.scripts.unique_time_us(self.now_us()?))
+                }
+                Action::Effect(Effect::Publish(_)) if self.read_only => return Err(read_only()),
+                Action::Effect(Effect::Publish(message)) => {
+                    let receivers = audience.topics.receivers(&message);
+                    self.effects.publish(message);
+                    Reply::Int(receivers as i64)
+                }
+                Action::Effect(Effect::Topics(query)) => super::pubsub_reply(query, audience),
+                // Scripts ask for the version to detect features.
+                Action::Effect(Effect::Info { .. }) => {
+                    let version = self.dialect.reports.version();
+                    Reply::text(format!("# Server\r\nredis_version:{version}\r\n"))
+                }
+                Action::Art => command::session::server::art(self.dialect.reports),
+                // A script never waits, and no member has its writes yet.
+                Action::Effect(Effect::Wait { .. }) => Reply::Int(0),
+                Action::WaitAof { .. } => Reply::Array(vec![Reply::Int(0), Reply::Int(0)]),
+                _ => return Err(not_allowed().into()),
+            },
+        )
     }
 }
 
 fn allowed(args: &[&[u8]], redis: Redis) -> Result<&'static Spec, Reply> {
-    let spec = command::lookup(args)
-        .map_err(|_| Reply::error("ERR Unknown Redis command called from script"))?;
+    let spec = command::lookup(args).map_err(|_| unknown())?;
     if !spec.accepts(args.len()) {
         return Err(Reply::error(
             "ERR Wrong number of args calling Redis command from script",
@@ -195,6 +205,10 @@ fn allowed(args: &[&[u8]], redis: Redis) -> Result<&'static Spec, Reply> {
         )));
     }
     Ok(spec)
+}
+
+fn unknown() -> Reply {
+    Reply::error("ERR Unknown Redis command called from script")
 }
 
 fn not_allowed() -> Reply {

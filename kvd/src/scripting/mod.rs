@@ -19,7 +19,7 @@ use std::time::Duration;
 use kvd_core::command::replicated::eval::{
     Library, Request, ScriptOperation, decode_libraries, function_flags, is_cached, script_body,
 };
-use kvd_core::command::{Call, Failure, Spec};
+use kvd_core::command::{Call, Failure, Renames, Spec};
 use kvd_core::keyspace::{Txn, View};
 use kvd_core::level::Redis;
 use kvd_core::resp::Reply;
@@ -55,6 +55,8 @@ pub struct Scripts {
     /// The last reply of TIME, in microseconds.
     last_time_us: Mutex<u64>,
     reported_max: Mutex<Redis>,
+    /// The names under which scripts find the commands.
+    renames: Renames,
 }
 
 /// What a script may use of its node, beside the data.
@@ -90,7 +92,12 @@ impl Scripts {
             running: Running::default(),
             last_time_us: Mutex::new(0),
             reported_max: Mutex::new(Redis::NEWEST),
+            renames: Renames::default(),
         }
+    }
+
+    pub(crate) fn with_renames(self, renames: Renames) -> Self {
+        Scripts { renames, ..self }
     }
 
     /// Limits the version that scripts see.

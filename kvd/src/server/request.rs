@@ -31,6 +31,18 @@ impl Args {
         Args { bytes, ranges }
     }
 
+    /// A copy of `args`, which must fit the size limit of a request.
+    pub(super) fn copied(args: &[&[u8]]) -> Self {
+        let mut end = 0;
+        let range = |arg: &&[u8]| {
+            let start = end;
+            end += arg.len() as u32;
+            start..end
+        };
+        let ranges = args.iter().map(range).collect();
+        Args::new(args.concat().into(), ranges)
+    }
+
     /// Copies a short request, so that queueing it does not keep a whole input buffer alive.
     pub(super) fn detached(self) -> Self {
         match self.bytes.len() < LONG {

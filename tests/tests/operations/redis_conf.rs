@@ -71,10 +71,10 @@ fn a_redis_conf_starts_a_standalone_node_with_its_files() {
 #[test]
 fn a_refused_directive_creates_nothing() {
     let temp = tempfile::tempdir().unwrap();
-    write_conf(temp.path(), "rename-command FLUSHALL \"\"");
+    write_conf(temp.path(), "loadmodule search.so");
     let process = Process::spawn(&mut kvd_in(temp.path(), "--config redis.conf"));
     assert_eq!(process.exit_code(), Some(exit::USAGE));
-    assert!(log(temp.path()).contains("redis.conf line 4: rename-command"));
+    assert!(log(temp.path()).contains("redis.conf line 4: loadmodule"));
     assert!(!temp.path().join("kvd-data").exists());
 }
 

@@ -6,25 +6,30 @@ use crate::command::session::Answer;
 use crate::command::session::effect::ok;
 use crate::command::table::columns::MovableKeys;
 use crate::command::table::flag_sets::ALWAYS;
-use crate::command::table::{TABLE, all, container, find, find_subcommand, syntax};
-use crate::command::{Flags, Group, Keys, Spec};
+use crate::command::table::{TABLE, all, container, find_subcommand, syntax};
+use crate::command::{Flags, Group, Keys, Renames, Spec};
 use crate::resp::{Reply, glob};
 
-pub(crate) const ROWS: &[Spec] = &[Spec::session("command", -1, command)
-    .flags(Flags::SENTINEL)
-    .flags(ALWAYS)
-    .complexity("O(N) with N commands")
-    .docs(Group::Connection, "2.8.13", "", "Describes all commands")
-    .subcommands(COMMAND)];
+pub(crate) const ROWS: &[Spec] =
+    &[
+        Spec::session("command", -1, |args| command(args, &Renames::default()))
+            .flags(Flags::SENTINEL)
+            .flags(ALWAYS)
+            .complexity("O(N) with N commands")
+            .docs(Group::Connection, "2.8.13", "", "Describes all commands")
+            .subcommands(COMMAND),
+    ];
 
 const COMMAND: &[Spec] = &[
-    Spec::session("command|count", 2, count).flags(ALWAYS).docs(
-        Group::Connection,
-        "2.8.13",
-        "",
-        "Returns the number of commands",
-    ),
-    Spec::session("command|info", -2, info)
+    Spec::session("command|count", 2, |args| count(args, &Renames::default()))
+        .flags(ALWAYS)
+        .docs(
+            Group::Connection,
+            "2.8.13",
+            "",
+            "Returns the number of commands",
+        ),
+    Spec::session("command|info", -2, |args| info(args, &Renames::default()))
         .flags(ALWAYS)
         .complexity("O(N) with N commands")
         .docs(
@@ -33,7 +38,7 @@ const COMMAND: &[Spec] = &[
             "[command-name [command-name ...]]",
             "Returns arity, flags and keys of commands",
         ),
-    Spec::session("command|docs", -2, docs)
+    Spec::session("command|docs", -2, |args| docs(args, &Renames::default()))
         .flags(ALWAYS)
         .complexity("O(N) with N commands")
         .docs(
@@ -42,7 +47,7 @@ const COMMAND: &[Spec] = &[
             "[command-name [command-name ...]]",
             "Returns the documentation of commands",
         ),
-    Spec::session("command|list", -2, list)
+    Spec::session("command|list", -2, |args| list(args, &Renames::default()))
         .flags(ALWAYS)
         .complexity("O(N) with N commands")
         .docs(
@@ -51,53 +56,76 @@ const COMMAND: &[Spec] = &[
             "[FILTERBY MODULE module | ACLCAT category | PATTERN pattern]",
             "Returns the names of commands",
         ),
-    Spec::session("command|getkeys", -3, getkeys)
-        .flags(ALWAYS)
-        .complexity("O(N) with N arguments")
-        .docs(
-            Group::Connection,
-            "2.8.13",
-            "command [arg ...]",
-            "Returns the keys of a request",
-        ),
-    Spec::session("command|getkeysandflags", -3, getkeysandflags)
-        .flags(ALWAYS)
-        .complexity("O(N) with N arguments")
-        .docs(
-            Group::Connection,
-            "7.0.0",
-            "command [arg ...]",
-            "Returns the keys of a request with their access flags",
-        ),
+    Spec::session("command|getkeys", -3, |args| {
+        getkeys(args, &Renames::default())
+    })
+    .flags(ALWAYS)
+    .complexity("O(N) with N arguments")
+    .docs(
+        Group::Connection,
+        "2.8.13",
+        "command [arg ...]",
+        "Returns the keys of a request",
+    ),
+    Spec::session("command|getkeysandflags", -3, |args| {
+        getkeysandflags(args, &Renames::default())
+    })
+    .flags(ALWAYS)
+    .complexity("O(N) with N arguments")
+    .docs(
+        Group::Connection,
+        "7.0.0",
+        "command [arg ...]",
+        "Returns the keys of a request with their access flags",
+    ),
     container::help("command|help", Group::Connection, "5.0.0"),
 ];
+
+/// The answer of one of these rows on a node with other names. As in Redis, a renamed command is found
+/// by its new name and shown under its own, so that no reply reveals the new one.
+pub(super) fn answer(spec: &Spec, args: &[&[u8]], names: &Renames) -> Option<Answer> {
+    Some(match spec.name {
+        "command" => command(args, names),
+        "command|count" => count(args, names),
+        "command|info" => info(args, names),
+        "command|docs" => docs(args, names),
+        "command|list" => list(args, names),
+        "command|getkeys" => getkeys(args, names),
+        "command|getkeysandflags" => getkeysandflags(args, names),
+        _ => return None,
+    })
+}
+
+fn offered(names: &Renames) -> impl Iterator<Item = &'static Spec> {
+    TABLE.iter().filter(|spec| names.offers(spec.name))
+}
 
 fn bulk(text: &str) -> Reply {
     Reply::bulk_from(text)
 }
 
-fn command(_: &[&[u8]]) -> Answer {
-    ok(Reply::Array(TABLE.iter().map(info_of).collect()))
+fn command(_: &[&[u8]], names: &Renames) -> Answer {
+    ok(Reply::Array(offered(names).map(info_of).collect()))
 }
 
-fn count(_: &[&[u8]]) -> Answer {
-    ok(Reply::Int(TABLE.len() as i64))
+fn count(_: &[&[u8]], names: &Renames) -> Answer {
+    ok(Reply::Int(offered(names).count() as i64))
 }
 
 /// The most names in one COMMAND INFO or DOCS request, since each adds kilobytes to the reply.
 const NAMES_MAX: usize = 1024;
 
 /// The row for `get` or `config|get`.
-fn by_full_name(name: &[u8]) -> Option<&'static Spec> {
+fn by_full_name(name: &[u8], names: &Renames) -> Option<&'static Spec> {
     match memchr::memchr(b'|', name) {
-        None => find(name),
-        Some(at) => find_subcommand(find(&name[..at])?, &name[at + 1..]),
+        None => names.find(name),
+        Some(at) => find_subcommand(names.find(&name[..at])?, &name[at + 1..]),
     }
 }
 
-fn info(args: &[&[u8]]) -> Answer {
+fn info(args: &[&[u8]], names: &Renames) -> Answer {
     if args.len() == 2 {
-        return command(args);
+        return command(args, names);
     }
     if args.len() > 2 + NAMES_MAX {
         return Err(Reply::error(format!("ERR more than {NAMES_MAX} commands")));
@@ -105,7 +133,7 @@ fn info(args: &[&[u8]]) -> Answer {
     ok(Reply::Array(
         args[2..]
             .iter()
-            .map(|name| by_full_name(name).map_or(Reply::Null, info_of))
+            .map(|name| by_full_name(name, names).map_or(Reply::Null, info_of))
             .collect(),
     ))
 }
@@ -231,16 +259,16 @@ fn search<const N: usize>(kind: &str, spec: [(&'static str, Reply); N]) -> Reply
     Reply::fields([("type", bulk(kind)), ("spec", Reply::fields(spec))])
 }
 
-fn docs(args: &[&[u8]]) -> Answer {
+fn docs(args: &[&[u8]], names: &Renames) -> Answer {
     if args.len() > 2 + NAMES_MAX {
         return Err(Reply::error(format!("ERR more than {NAMES_MAX} commands")));
     }
     let specs: Vec<&Spec> = if args.len() == 2 {
-        TABLE.iter().collect()
+        offered(names).collect()
     } else {
         args[2..]
             .iter()
-            .filter_map(|name| by_full_name(name))
+            .filter_map(|name| by_full_name(name, names))
             .collect()
     };
     ok(Reply::Map(specs.into_iter().map(docs_of).collect()))
@@ -264,19 +292,19 @@ fn docs_of(spec: &Spec) -> (Reply, Reply) {
     (bulk(spec.name), Reply::Map(fields))
 }
 
-fn list(args: &[&[u8]]) -> Answer {
-    let names = |keep: &dyn Fn(&Spec) -> bool| {
-        let names = all().filter(|spec| keep(spec)).map(|spec| bulk(spec.name));
-        ok(Reply::Array(names.collect()))
+fn list(args: &[&[u8]], names: &Renames) -> Answer {
+    let listed = |keep: &dyn Fn(&Spec) -> bool| {
+        let rows = all().filter(|spec| names.offers(spec.top_name()) && keep(spec));
+        ok(Reply::Array(rows.map(|spec| bulk(spec.name)).collect()))
     };
     match &args[2..] {
-        [] => names(&|_| true),
+        [] => listed(&|_| true),
         [filter, by, what] if is_word(filter, "FILTERBY") => {
             if is_word(by, "PATTERN") {
-                names(&|spec| glob::matches(what, spec.name.as_bytes(), true))
+                listed(&|spec| glob::matches(what, spec.name.as_bytes(), true))
             } else if is_word(by, "ACLCAT") {
                 let wanted = Categories::find(what);
-                names(&|spec| wanted.is_some_and(|wanted| Categories::of(spec).has(wanted)))
+                listed(&|spec| wanted.is_some_and(|wanted| Categories::of(spec).has(wanted)))
             } else if is_word(by, "MODULE") {
                 ok(Reply::Array(Vec::new()))
             } else {
@@ -287,20 +315,28 @@ fn list(args: &[&[u8]]) -> Answer {
     }
 }
 
-fn getkeys(args: &[&[u8]]) -> Answer {
-    let (_, keys) = keys_of(&args[2..])?;
+fn getkeys(args: &[&[u8]], names: &Renames) -> Answer {
+    let request = restored(&args[2..], names)?;
+    let (_, keys) = keys_of(&request)?;
     ok(Reply::Array(
         keys.into_iter().map(Reply::bulk_from).collect(),
     ))
 }
 
-fn getkeysandflags(args: &[&[u8]]) -> Answer {
-    let request = &args[2..];
+fn getkeysandflags(args: &[&[u8]], names: &Renames) -> Answer {
+    let request = &restored(&args[2..], names)?[..];
     let (spec, _) = keys_of(request)?;
     let keys = spec
         .keys_with_flags(request)
         .map(|(at, flags)| Reply::Array(vec![Reply::bulk_from(request[at]), flags.reply()]));
     ok(Reply::Array(keys.collect()))
+}
+
+fn restored<'a>(request: &[&'a [u8]], names: &Renames) -> Result<Vec<&'a [u8]>, Reply> {
+    match names.restore(request) {
+        Ok(restored) => Ok(restored.unwrap_or_else(|| request.to_vec())),
+        Err(_) => error("ERR Invalid command specified"),
+    }
 }
 
 /// The row of a request, and its keys.
@@ -329,9 +365,12 @@ mod tests {
     /// Not a script, which every new command would have to update.
     #[test]
     fn command_count_is_the_length_of_the_command_reply() {
-        let Ok(Effect::Reply(Reply::Array(rows))) = command(&[]) else {
+        let Ok(Effect::Reply(Reply::Array(rows))) = command(&[], &Renames::default()) else {
             panic!("COMMAND returns an array");
         };
-        assert_eq!(count(&[]), ok(Reply::Int(rows.len() as i64)));
+        assert_eq!(
+            count(&[], &Renames::default()),
+            ok(Reply::Int(rows.len() as i64))
+        );
     }
 }

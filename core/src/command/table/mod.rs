@@ -8,6 +8,7 @@ pub(super) mod flag_sets;
 pub(super) mod introspect;
 pub(crate) mod key_flags;
 pub(super) mod reference;
+pub(super) mod renames;
 pub mod spec;
 pub(super) mod syntax;
 

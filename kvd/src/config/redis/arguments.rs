@@ -89,7 +89,7 @@ impl Sources {
                 }
             };
             values.extend(rest.pop_front_if(is_value));
-            while let Some(word) = rest.pop_front_if(|word| continues(&name, word)) {
+            while let Some(word) = rest.pop_front_if(|word| continues(&name, &values, word)) {
                 values.push(word);
             }
         }
@@ -141,8 +141,8 @@ fn is_configuration(path: &Path) -> bool {
     }
 }
 
-/// Whether `word` is a further value of the flag `name`.
-fn continues(name: &str, word: &OsStr) -> bool {
+/// Whether `word` is a further value of the flag `name`, after `values`.
+fn continues(name: &str, values: &[OsString], word: &OsStr) -> bool {
     let text = word.to_string_lossy();
     match name {
         "bind" | "rdma-bind" => {
@@ -158,6 +158,10 @@ fn continues(name: &str, word: &OsStr) -> bool {
             let classes = ["normal", "pubsub", "replica", "slave"];
             text.starts_with(|c: char| c.is_ascii_digit())
                 || classes.iter().any(|class| text.eq_ignore_ascii_case(class))
+        }
+        "rename-command" => {
+            let lacks_name = matches!(values, [one] if !one.as_encoded_bytes().contains(&b' '));
+            lacks_name && !is_long_flag(word) && !text.starts_with(['/', '.'])
         }
         // A path is the data directory.
         _ => takes_several(name) && !is_long_flag(word) && !text.starts_with(['/', '.']),

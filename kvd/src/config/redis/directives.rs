@@ -140,12 +140,6 @@ const CONDITIONS: &[Condition] = &[
          remove it, and run three members with `initial-members`",
     ),
     (
-        "rename-command",
-        |_| false,
-        "is refused: the command would stay available under its own name; remove it, and deny the \
-         command with an ACL rule, as in `user default on >PASSWORD ~* &* +@all -flushall`",
-    ),
-    (
         "loadmodule",
         |_| false,
         "is refused: kvd loads no Redis modules; remove it if no client uses the module's commands",

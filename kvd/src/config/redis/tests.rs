@@ -142,7 +142,9 @@ fn a_refusal_has_the_line_and_the_remedy_but_no_secret() {
     for (line, remedy) in [
         ("replicaof 10.0.0.1 6379", "kvd import redis://"),
         ("SLAVEOF a 1", "`join`"),
-        ("rename-command CONFIG secret", "ACL rule"),
+        ("rename-command CONFG secret", "no command 'CONFG'"),
+        ("rename-command CONFIG get", "another command"),
+        ("rename-command CONFIG", "new name"),
         ("loadmodule /x.so", "modules"),
         (
             "maxmemory-policy allkeys-lru\nmaxmemory 1gb",
@@ -406,4 +408,32 @@ fn the_classes_of_output_limits_add_up() {
                 .contains("line 1: ")
         );
     }
+}
+
+#[test]
+fn renames_add_up_over_lines_and_flags() {
+    let text = "rename-command FLUSHALL \"\"\nrename-command config Secret\nrename-command VADD ''";
+    for flags in [
+        &[
+            "--rename-command",
+            "KEYS",
+            "",
+            "--rename-command",
+            "flushall",
+            "",
+        ][..],
+        &["--rename-command", "KEYS", "\"\""],
+        &["--rename-command", "KEYS \"\""],
+        &["--rename-command KEYS \"\""],
+        &["--rename-command", "KEYS", "k", "--rename-command", "k", ""],
+    ] {
+        let node = load_with(text, &[flags, &["data"]].concat(), "").unwrap();
+        assert_eq!(shown(&node, "rename-command"), "flushall,config,keys");
+        assert_eq!(node.values.directory, Path::new("data"), "{flags:?}");
+        assert_eq!(node.values.renames.find(b"SECRET").unwrap().name, "config");
+        assert!(node.values.renames.find(b"k").is_none() && node.warnings.is_empty());
+    }
+    let node = load("rename-command = [\"FLUSHDB\", \"SYNC s\"]").unwrap();
+    assert_eq!(shown(&node, "rename-command"), "flushdb,sync");
+    assert!(node.warnings[0].contains("sync for `kvd export`"));
 }

@@ -91,6 +91,11 @@ impl Translation {
             0 if !matches!(&**name, "save" | "sentinel") => {
                 return Err(format!("{name} needs a value"));
             }
+            1 | 3.. if name == "rename-command" => {
+                return Err(format!(
+                    "{name} takes a command and its new name, or \"\" for none"
+                ));
+            }
             2.. if !is_list && !takes_several(name) => {
                 return Err(format!(
                     "{name} takes one value; quote a value with spaces, and put a comment on a \

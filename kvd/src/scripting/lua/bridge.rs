@@ -12,7 +12,6 @@ use std::ffi::{c_int, c_void};
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::ptr;
 
-use kvd_core::command;
 use kvd_core::level::Redis;
 use kvd_core::resp::{Protocol, Reply, number};
 use mlua::{Function, Lua, RegistryKey, Table, Value, ffi};
@@ -244,9 +243,9 @@ impl Bridge<'_> {
             return self.host.call(&args, protocol);
         }
         self.meter.count(bytes)?;
-        Ok(match command::lookup(&args) {
-            Ok(spec) => Reply::Int(self.host.allows(spec, &args).into()),
-            Err(_) => Reply::error("ERR Invalid command passed to redis.acl_check_cmd()"),
+        Ok(match self.host.allows(&args) {
+            Some(allows) => Reply::Int(allows.into()),
+            None => Reply::error("ERR Invalid command passed to redis.acl_check_cmd()"),
         })
     }
 }

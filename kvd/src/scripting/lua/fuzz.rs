@@ -4,7 +4,6 @@ use std::cell::Cell;
 use std::sync::Arc;
 use std::time::Duration;
 
-use kvd_core::command::Spec;
 use kvd_core::resp::{Protocol, Reply};
 
 use super::{Host, Interpreter};
@@ -15,8 +14,8 @@ use crate::scripting::sha1_hex;
 struct Echo;
 
 impl Host for Echo {
-    fn allows(&self, _: &Spec, _: &[&[u8]]) -> bool {
-        true
+    fn allows(&self, _: &[&[u8]]) -> Option<bool> {
+        Some(true)
     }
 
     fn call(&mut self, args: &[&[u8]], _: Protocol) -> Result<Reply, Aborted> {

@@ -24,7 +24,6 @@ mod tests;
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use kvd_core::command::Spec;
 use kvd_core::command::replicated::eval::{FunctionInfo, ScriptFlags};
 use kvd_core::level::Redis;
 use kvd_core::resp::{Protocol, Reply};
@@ -45,8 +44,8 @@ const RETAINED_BYTES_MAX: usize = 32 << 20;
 
 /// Executes the commands of a script.
 pub(super) trait Host {
-    /// Whether the caller's ACL rules allow a command.
-    fn allows(&self, spec: &Spec, args: &[&[u8]]) -> bool;
+    /// Whether the caller's ACL rules allow a command; `None` if there is no such command.
+    fn allows(&self, args: &[&[u8]]) -> Option<bool>;
 
     /// Returns the reply in the shape of `protocol`.
     fn call(&mut self, args: &[&[u8]], protocol: Protocol) -> Result<Reply, Aborted>;

@@ -19,13 +19,20 @@ const UNAUTHENTICATED_QUERY_BYTES_MAX: usize = 1 << 20;
 /// it, and reads must keep working with the default settings.
 const PING_BUSY_THRESHOLD_MAX: Duration = Duration::from_secs(2);
 
+/// How the subcommands of every release learn the size limit of a value. It is exempt from
+/// `rename-command`, since many configurations hide CONFIG, and errors state that limit anyway.
+const SIZE_LIMIT_REQUEST: &[&[u8]] = &[b"CONFIG", b"GET", b"max-entry-bytes"];
+
 impl<S: Host> Connection<S> {
     /// Looks up and checks a request. A rejected one gets its error reply here.
     pub(super) fn admit(&mut self, args: Args) -> Option<Request> {
         self.session.refresh_login();
-        let checked = self.session.check(&args.slices());
+        let checked = self.session.with_own_names(args).and_then(|args| {
+            let (spec, level) = self.session.check(&args.slices())?;
+            Ok((spec, level, args))
+        });
         match checked {
-            Ok((spec, level)) => Some(Request {
+            Ok((spec, level, args)) => Some(Request {
                 spec,
                 args,
                 db: self.session.db,
@@ -78,6 +85,19 @@ impl<S: Host> Connection<S> {
 }
 
 impl<S: Host> Session<S> {
+    /// Undoes `rename-command`. The Sentinel port stands for another server, so it has no renames.
+    fn with_own_names(&self, args: Args) -> Result<Args, Reply> {
+        let renames = &self.settings.renames;
+        if renames.is_empty() || self.entry.is_sentinel || args.slices()[..] == *SIZE_LIMIT_REQUEST
+        {
+            return Ok(args);
+        }
+        let restored = renames
+            .restore(&args.slices())?
+            .map(|own| Args::copied(&own));
+        Ok(restored.unwrap_or(args))
+    }
+
     /// Returns the row and the required feature level.
     fn check(&mut self, args: &[&[u8]]) -> Result<(&'static Spec, u16), Reply> {
         let spec = match self.entry.is_sentinel {

@@ -4,7 +4,7 @@ use std::pin::pin;
 use std::time::Duration;
 
 use bytes::{Buf as _, Bytes};
-use kvd_core::command::{self, Action, Effect, Role};
+use kvd_core::command::{Action, Effect, Role};
 use kvd_core::resp::{Parsed, Reply};
 use tokio::time::Instant;
 
@@ -272,7 +272,11 @@ impl<S: Host> Session<S> {
     pub(super) fn action(&self, request: &Request) -> Action {
         match self.subscriber_pong(request) {
             Some(pong) => Action::Effect(Effect::Reply(pong)),
-            None => match command::action(request.spec, &request.args.slices()) {
+            None => match self
+                .settings
+                .renames
+                .action(request.spec, &request.args.slices())
+            {
                 Some(Action::Select(db)) if db == self.db => {
                     Action::Effect(Effect::Reply(Reply::Ok))
                 }

@@ -24,6 +24,14 @@ const ABSENT: &str = "@array @bloom @cms @cuckoo @json @search @tdigest @timeser
     trimslots vadd vcard vdim vemb vgetattr vinfo vismember vlinks vrandmember vrange vrem \
     vsetattr vsim";
 
+/// Whether a name that kvd lacks is a command of Redis, of Valkey or of a module.
+pub(crate) fn is_only_in_redis(name: &str) -> bool {
+    let is_absent = ABSENT
+        .split(' ')
+        .any(|known| known.eq_ignore_ascii_case(name));
+    (is_absent || name.contains('.')) && !name.contains(['@', '|'])
+}
+
 #[derive(Debug, Clone, Default)]
 pub(super) struct CommandRules {
     /// The outcome if no rule matches.

@@ -19,6 +19,7 @@ use bytes::Bytes;
 
 pub(crate) use self::category::Categories;
 pub use self::change::Change;
+pub(crate) use self::command_rules::is_only_in_redis;
 pub use self::declared::{Declared, Reading};
 pub use self::denial::Denial;
 pub use self::secrets::redacted;
