@@ -12,8 +12,10 @@ use kvd_core::crash_point;
 
 use crate::config::{LogLevel, NodeConfig};
 use crate::env::{self, Listener, Threads};
+use crate::http::Site;
 use crate::node::{Components, Node, StartError};
 use crate::server::RespServer;
+use crate::server::lobby::Lobby;
 use crate::tls::Tls;
 
 /// The time that clients get to read their last replies at shutdown.
@@ -79,19 +81,28 @@ async fn serve(launch: Launch, process: &mut dyn Process) -> Result<(), Error> {
     } = launch;
     let env = components.env.clone();
     let name = components.dir.identity().name.clone();
+    // The replay blocks this thread, so the probes are answered by tasks.
+    let lobby = Lobby::new(&config);
+    launch.clients.serve(&lobby, &config, tls.as_ref());
+    let site = launch
+        .http
+        .map(|listeners| Site::serve(&config, tls.clone(), listeners));
     let node = Node::launch(components, config.values.clone(), launch.peers).await?;
     config.set_name(name);
     let server = RespServer::new(node.clone(), config.reported(), env, launch.set_log_level);
     server.start_background_tasks().await;
     process.started().map_err(Error::Process)?;
-    if let Some(listeners) = launch.http {
-        let (node, server, tls) = (node.clone(), server.clone(), tls.clone());
-        env::spawn(crate::http::serve(node, server, &config, tls, listeners));
+    if let Some(site) = site {
+        site.open(node.clone(), server.clone());
     }
-    // The ports are bound, so clients that come before the users exist wait in their queues.
+    // Clients that come before the users exist wait in the lobby.
     let accept = async {
         server.create_first_users(&config).await?;
-        launch.clients.serve(&server, &config, tls.as_ref());
+        if let Some(tls) = tls {
+            server.attach_tls(tls.clone());
+            env::spawn(tls.watch(Arc::new(Threads)));
+        }
+        lobby.open(server.clone());
         tracing::info!("Ready to accept connections");
         process.accepting();
         std::future::pending::<Result<(), String>>().await
@@ -141,20 +152,18 @@ async fn stop(node: &Node, server: &RespServer<Node>) {
 }
 
 impl ClientListeners {
-    fn serve(self, server: &RespServer<Node>, config: &NodeConfig, tls: Option<&Arc<Tls>>) {
+    fn serve(self, lobby: &Arc<Lobby<Node>>, config: &NodeConfig, tls: Option<&Arc<Tls>>) {
         if let Some(tls) = tls {
-            server.attach_tls(tls.clone());
-            env::spawn(tls.clone().watch(Arc::new(Threads)));
             for listener in self.tls {
-                env::spawn(server.clone().serve(listener, Some(tls.clone())));
+                env::spawn(lobby.clone().serve(listener, Some(tls.clone()), false));
             }
         }
         for listener in self.sentinel {
             let tls = tls.filter(|_| config.values.sentinel_tls).cloned();
-            env::spawn(server.clone().serve_sentinel(listener, tls));
+            env::spawn(lobby.clone().serve(listener, tls, true));
         }
         for listener in self.plain {
-            env::spawn(server.clone().serve(listener, None));
+            env::spawn(lobby.clone().serve(listener, None, false));
         }
     }
 }

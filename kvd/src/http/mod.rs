@@ -11,17 +11,20 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::select_all;
+use hyper::http::request::Parts;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
+use tokio::sync::SetOnce;
 use tokio::task::JoinHandle;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout, timeout_at};
 
-use self::routes::Routes;
+use self::routes::{Response, Routes};
 use crate::config::NodeConfig;
 use crate::env::{self, DescriptorBudget, Listener, Stream};
 use crate::node::Node;
 use crate::server::RespServer;
+use crate::server::lobby::QUIET_START;
 use crate::tls::Tls;
 
 /// Leaves room for the cookies that a browser has from other ports of the same host.
@@ -33,34 +36,59 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// A connection takes no more requests after this long. That also ends one that does not read.
 const CONNECTION_AGE_MAX: Duration = Duration::from_secs(60);
 
-/// Serves HTTP on at least one listener until the future is dropped.
-pub fn serve(
-    node: Node,
-    server: RespServer<Node>,
-    config: &NodeConfig,
-    tls: Option<Arc<Tls>>,
-    listeners: Vec<Box<dyn Listener>>,
-) -> impl Future<Output = ()> + use<> {
-    let scheme = if config.values.http_tls {
-        "https"
-    } else {
-        "http"
-    };
-    let url = format!("{scheme}://{}/", listeners[0].local_addr());
-    tracing::info!(%url, "serving the status page");
-    let authenticates = config.values.http_authenticates();
-    accept(
-        Routes {
-            node,
-            server,
-            authenticates,
-        },
-        tls,
-        listeners,
-    )
+/// The HTTP port of a node. Until the node has started, it answers only the probes.
+pub(crate) struct Site {
+    routes: SetOnce<Routes>,
+    authenticates: bool,
+    quiet_until: Instant,
 }
 
-async fn accept(routes: Routes, tls: Option<Arc<Tls>>, mut listeners: Vec<Box<dyn Listener>>) {
+impl Site {
+    /// Starts to serve at least one listener.
+    pub(crate) fn serve(
+        config: &NodeConfig,
+        tls: Option<Arc<Tls>>,
+        listeners: Vec<Box<dyn Listener>>,
+    ) -> Arc<Self> {
+        let scheme = if config.values.http_tls {
+            "https"
+        } else {
+            "http"
+        };
+        let url = format!("{scheme}://{}/", listeners[0].local_addr());
+        tracing::info!(%url, "serving the status page");
+        let site = Arc::new(Site {
+            routes: SetOnce::new(),
+            authenticates: config.values.http_authenticates(),
+            quiet_until: Instant::now() + QUIET_START,
+        });
+        env::spawn(accept(site.clone(), tls, listeners));
+        site
+    }
+
+    /// Serves all paths from now on.
+    pub(crate) fn open(&self, node: Node, server: RespServer<Node>) {
+        let routes = Routes {
+            node,
+            server,
+            authenticates: self.authenticates,
+        };
+        assert!(self.routes.set(routes).is_ok(), "a node starts once");
+    }
+
+    async fn respond(&self, request: &Parts, client: &str) -> Response {
+        if timeout_at(self.quiet_until, self.routes.wait())
+            .await
+            .is_err()
+            && let Some(response) = routes::while_starting(request)
+        {
+            return response;
+        }
+        self.routes.wait().await.respond(request, client).await
+    }
+}
+
+async fn accept(site: Arc<Site>, tls: Option<Arc<Tls>>, mut listeners: Vec<Box<dyn Listener>>) {
     let limit = DescriptorBudget::current().http_connections();
     let mut connections = VecDeque::<JoinHandle<()>>::new();
     loop {
@@ -80,12 +108,17 @@ async fn accept(routes: Routes, tls: Option<Arc<Tls>>, mut listeners: Vec<Box<dy
             oldest.abort();
             drop(oldest.await);
         }
-        let served = serve_connection(routes.clone(), tls.clone(), stream, addr);
+        let served = serve_connection(site.clone(), tls.clone(), stream, addr);
         connections.push_back(env::spawn(served));
     }
 }
 
-async fn serve_connection(routes: Routes, tls: Option<Arc<Tls>>, mut stream: Stream, addr: String) {
+async fn serve_connection(
+    site: Arc<Site>,
+    tls: Option<Arc<Tls>>,
+    mut stream: Stream,
+    addr: String,
+) {
     if let Some(tls) = tls {
         let handshake = timeout(REQUEST_TIMEOUT, tls.accept_http(stream)).await;
         match handshake.unwrap_or_else(|elapsed| Err(elapsed.into())) {
@@ -93,9 +126,9 @@ async fn serve_connection(routes: Routes, tls: Option<Arc<Tls>>, mut stream: Str
             Err(error) => return tracing::debug!(client = %addr, %error, "HTTPS handshake failed"),
         }
     }
-    let (routes, addr) = (&routes, &addr);
+    let (site, addr) = (&site, &addr);
     let service = service_fn(|request| async move {
-        Ok::<_, Infallible>(routes.respond(&request.into_parts().0, addr).await)
+        Ok::<_, Infallible>(site.respond(&request.into_parts().0, addr).await)
     });
     let connection = http1::Builder::new()
         .timer(TokioTimer::new())

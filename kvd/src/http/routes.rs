@@ -10,7 +10,7 @@ use super::metrics;
 use crate::node::Node;
 use crate::server::RespServer;
 
-type Response = hyper::Response<String>;
+pub(super) type Response = hyper::Response<String>;
 
 const SCRIPT: &str = "text/javascript; charset=utf-8";
 
@@ -82,6 +82,18 @@ impl Routes {
                 Some((user, password)) => self.server.may_observe(&user, &password, client).await,
                 None => false,
             }
+    }
+}
+
+/// The response to a probe while the node starts. Other requests wait.
+pub(super) fn while_starting(request: &Parts) -> Option<Response> {
+    match request.uri.path() {
+        "/livez" => Some(text(StatusCode::OK, "ok")),
+        "/readyz" => Some(text(
+            StatusCode::SERVICE_UNAVAILABLE,
+            "the node is starting",
+        )),
+        _ => None,
     }
 }
 

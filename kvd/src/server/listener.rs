@@ -9,6 +9,7 @@ use tokio::time::{sleep, timeout};
 
 use super::clients::ClientEntry;
 use super::connection::Connection;
+use super::lobby::EarlyInput;
 use super::{Host, RespServer};
 use crate::env::{self, Listener, Stream};
 use crate::tls::Tls;
@@ -37,11 +38,6 @@ impl<S: Host> RespServer<S> {
     pub async fn serve(self, listener: Box<dyn Listener>, tls: Option<Arc<Tls>>) {
         accept_clients(self, listener, tls, false).await;
     }
-
-    /// The same for a listener that is only a Sentinel.
-    pub async fn serve_sentinel(self, listener: Box<dyn Listener>, tls: Option<Arc<Tls>>) {
-        accept_clients(self, listener, tls, true).await;
-    }
 }
 
 /// The listener that accepted a client.
@@ -61,7 +57,7 @@ impl Port {
     }
 }
 
-async fn accept_clients<S: Host>(
+pub(super) async fn accept_clients<S: Host>(
     server: RespServer<S>,
     mut listener: Box<dyn Listener>,
     tls: Option<Arc<Tls>>,
@@ -109,6 +105,17 @@ pub(super) fn begin<S: Host>(
     addr: String,
     port: &Port,
 ) -> Option<Rejected> {
+    resume(server, stream, addr, port, EarlyInput::default())
+}
+
+/// The same for a connection that has waited for the node's start.
+pub(super) fn resume<S: Host>(
+    server: &RespServer<S>,
+    stream: Stream,
+    addr: String,
+    port: &Port,
+    early: EarlyInput,
+) -> Option<Rejected> {
     let shared = &server.shared;
     let settings = shared.settings();
     let mut clients = shared.clients();
@@ -138,7 +145,11 @@ pub(super) fn begin<S: Host>(
     {
         tracing::debug!(client = %entry.addr, %error, "failed to enable TCP keepalive");
     }
-    env::spawn(Connection::new(shared.clone(), stream, entry).run());
+    env::spawn(
+        Connection::new(shared.clone(), stream, entry)
+            .after(early)
+            .run(),
+    );
     None
 }
 

@@ -14,6 +14,7 @@ mod handlers;
 pub(crate) mod host;
 mod info;
 mod listener;
+pub(crate) mod lobby;
 mod logins;
 mod pause;
 pub(crate) mod proposed;

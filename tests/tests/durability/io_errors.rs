@@ -129,7 +129,8 @@ fn a_disk_error_at_startup_exits_with_the_io_code() {
             until("the node stops, or answers", || {
                 let answers = || {
                     let client = Client::connect(&node.addr()).ok();
-                    client.is_some_and(|mut client| client.try_call(&["PING"]).is_ok())
+                    let reply = client.and_then(|mut client| client.try_call(&["PING"]).ok());
+                    reply.is_some_and(|reply| reply.error_prefix() != Some("LOADING"))
                 };
                 (may_answer && answers()) || node.exited().is_some()
             });

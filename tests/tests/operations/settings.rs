@@ -40,7 +40,7 @@ impl Process {
             assert_eq!(process.child.try_wait().unwrap(), None, "{command:?}");
             Client::connect(addr)
                 .and_then(|mut client| client.try_call(&["PING"]))
-                .is_ok()
+                .is_ok_and(|reply| reply.error_prefix() != Some("LOADING"))
         });
         process
     }

@@ -265,7 +265,7 @@ fn sigint_stops_a_node_right_after_its_first_reply() {
     until("a node answers", || {
         Client::connect(&addr)
             .and_then(|mut client| client.try_call(&["PING"]))
-            .is_ok()
+            .is_ok_and(|reply| !reply.is_error())
     });
     let pid = rustix::process::Pid::from_child(&node);
     rustix::process::kill_process(pid, rustix::process::Signal::INT).unwrap();

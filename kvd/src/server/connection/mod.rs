@@ -49,6 +49,7 @@ use crate::env;
 use crate::env::{BoxFuture, Stream};
 use crate::push::Overflow;
 use crate::server::clients::ClientEntry;
+use crate::server::lobby::EarlyInput;
 use crate::server::{Host, Shared};
 
 /// When the server stops, requests that are already on their way get this long to arrive.
@@ -91,6 +92,16 @@ impl<S: Host> Connection<S> {
             batch: Batch::default(),
             affinity: Affinity::home(),
         }
+    }
+
+    /// Starts with the requests that came during the node's start.
+    pub(super) fn after(mut self, early: EarlyInput) -> Self {
+        if !early.login.is_empty() {
+            self.session.reply_mode = ReplyMode::Skip;
+        }
+        self.socket.input = early.login;
+        self.socket.input.unsplit(early.unanswered);
+        self
     }
 
     pub(super) async fn run(mut self) {

@@ -253,7 +253,8 @@ impl<'a> Cluster<'a> {
         until(&what, || {
             let answers = || {
                 let client = Client::connect(&self.nodes[n].addr()).ok();
-                client.is_some_and(|mut client| client.try_call(&["PING"]).is_ok())
+                let reply = client.and_then(|mut client| client.try_call(&["PING"]).ok());
+                reply.is_some_and(|reply| reply.error_prefix() != Some("LOADING"))
             };
             let answers = !must_end && answers();
             answers || self.nodes[n].exited().is_some()
