@@ -32,7 +32,9 @@ fn a_renamed_command_has_only_its_new_name_and_the_log_its_own() {
         "OK; QUEUED; -ERR; -EXECABORT",
     );
     client.asks("MULTI; put b 1; EXEC", "OK; QUEUED; [OK]");
-    client.asks("ONCE t 1 FLUSHALL; ONCE t 1 put c 1", "-ERR; OK");
+    let token = shown(&client.call(&["ONCE.TOKEN"]));
+    let wrapped = format!("ONCE {token} 1 FLUSHALL; ONCE {token} 1 put c 1");
+    client.asks(&wrapped, "-ERR; OK");
     for (body, reply) in [
         ("redis.call('flushall')", "-ERR"),
         ("redis.call('set', 'a', 4)", "-ERR"),
