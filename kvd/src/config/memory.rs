@@ -79,6 +79,11 @@ impl MemoryPlan {
     }
 }
 
+/// The memory budget of a node on this machine that has no `maxmemory`, in bytes.
+pub fn default_memory_budget() -> usize {
+    MemoryPlan::new(MemoryLimits::current(), None).default
+}
+
 impl NodeConfig {
     /// Plans the memory of a node whose engine has these options, and lowers the defaults that are
     /// too large for the budget. Returns a warning if explicit sizes exceed it.

@@ -55,6 +55,8 @@ pub use self::client::NodeAccess;
 pub use self::flags::{node_flags, rewrite_arguments};
 pub(crate) use self::inert::InertParameters;
 pub(crate) use self::memory::MemoryPlan;
+#[doc(hidden)]
+pub use self::memory::default_memory_budget;
 pub use self::policy::{
     ConfigLimits, DebugCommand, LogFormat, LogLevel, ReadLevel, RedirectMode, entry_bytes_within,
 };

@@ -8,7 +8,9 @@ use kvd::exit;
 use kvd::resp::Reply;
 use kvd_tests::http::{get, listening};
 use kvd_tests::shards::{add, start};
-use kvd_tests::{Client, Node, built, done, free_port, refused, repository, shared, text, until};
+use kvd_tests::{
+    Client, Node, built, done, free_port, info_of, refused, repository, shared, text, until,
+};
 use rustix::process::{Pid, Signal, kill_process};
 
 use super::cli::{says, shard};
@@ -78,8 +80,19 @@ struct Dev(Child);
 
 impl Dev {
     /// Returns once it has printed `ready`.
-    fn start(directory: &Path, [port, raft_port]: [u16; 2], flags: &str, ready: &str) -> Self {
+    fn start(directory: &Path, ports: [u16; 2], flags: &str, ready: &str) -> Self {
+        Dev::with_variables(&[], directory, ports, flags, ready)
+    }
+
+    fn with_variables(
+        variables: &[(&str, &str)],
+        directory: &Path,
+        [port, raft_port]: [u16; 2],
+        flags: &str,
+        ready: &str,
+    ) -> Self {
         let child = Command::new(built().join("kvd"))
+            .envs(variables.iter().copied())
             .args(["dev", text(directory)])
             .args(flags.split_whitespace())
             .args([format!("--port={port}"), format!("--raft-port={raft_port}")])
@@ -106,6 +119,25 @@ fn free_ports(count: u16) -> u16 {
         let first = free_port();
         if (1..count).all(|n| free_port() == first + n) {
             return first;
+        }
+    }
+}
+
+#[test]
+fn the_nodes_of_dev_share_one_default_memory_budget() {
+    const BUDGET: &str = "backend_memory_budget_bytes";
+    let (_shared, temp) = (shared(), tempfile::tempdir().unwrap());
+    let whole = start(temp.path(), 0, 1, &[])[0].info_number(BUDGET);
+    let (directory, ports) = (temp.path().join("dev"), [free_ports(4), free_ports(4)]);
+    for (variables, each) in [
+        (&[][..], whole / 4),
+        (&[("KVD_MAXMEMORY", "100m")], 100_000_000),
+    ] {
+        let flags = "--shards=2 --nodes=2";
+        let _dev = Dev::with_variables(variables, &directory, ports, flags, "redis-cli -c");
+        for port in ports[0]..ports[0] + 4 {
+            let budget = info_of(&format!("127.0.0.1:{port}"), BUDGET);
+            assert_eq!(budget, Some(each.to_string()));
         }
     }
 }

@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kvd::data_dir::DataDir;
-use kvd::exit;
+use kvd::{config, exit};
 use kvd_core::resp::Reply;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
@@ -32,6 +32,9 @@ const ANSWER_TIME: Duration = Duration::from_secs(90);
 
 /// The default distance of a node's HTTP port from its client port.
 const HTTP_PORT_OFFSET: u16 = 2000;
+
+/// A node's share of the memory budget is at least this, so that many nodes still work.
+const BUDGET_BYTES_MIN: usize = 16 << 20;
 
 /// Variables that describe a single node, or that would keep the nodes from forming a cluster.
 const NOT_INHERITED: [&str; 16] = [
@@ -133,8 +136,9 @@ async fn serve(flags: &DevFlags, out: &Arc<LineQueue>) -> Result<(), Failed> {
     layout.record_start(flags.parent())?;
     let mut stop_signals = StopSignals::new()?;
     let (mut children, mut restarts) = (BTreeMap::new(), BTreeMap::new());
+    let budget = budget_of_each(nodes.len());
     for node in &nodes {
-        let command = command_of(node, flags)?;
+        let command = command_of(node, flags, budget)?;
         restarts.insert(node.name.clone(), shell_line(&command));
         children.insert(node.name.clone(), start(node, command, out.clone())?);
     }
@@ -269,7 +273,15 @@ fn default_http_port(flags: &DevFlags, layout: Layout, client_port: u16) -> Resu
     }
 }
 
-fn command_of(node: &Node, flags: &DevFlags) -> Result<Command, Failed> {
+/// The nodes share the default memory budget of one, unless a variable gives each its own.
+fn budget_of_each(nodes: usize) -> Option<usize> {
+    let is_set = |name| std::env::var_os(name).is_some_and(|it| !it.is_empty() && it != "0");
+    let is_given = is_set("KVD_MAXMEMORY") || is_set("KVD_DEFAULT_MAXMEMORY");
+    let share = || (config::default_memory_budget() / nodes).max(BUDGET_BYTES_MIN);
+    (nodes > 1 && !is_given).then(share)
+}
+
+fn command_of(node: &Node, flags: &DevFlags, budget: Option<usize>) -> Result<Command, Failed> {
     let exe = std::env::current_exe()
         .map_err(|error| Failed::new(exit::PANIC, format!("own executable: {error}")))?;
     // The command must also work from another working directory.
@@ -284,6 +296,7 @@ fn command_of(node: &Node, flags: &DevFlags) -> Result<Command, Failed> {
         .args(["--addr", &format!("localhost:{}", node.port)])
         .args(["--raft-addr", &format!("localhost:{}", node.raft_port)])
         .args(["--http-addr", &node.http_addr, "--http-tls=no"])
+        .args(budget.map(|bytes| format!("--maxmemory={bytes}")))
         .arg(directory);
     match flags.backend.as_deref() {
         Some(path) if path.contains('/') && Path::new(path).exists() => {
