@@ -5,7 +5,7 @@ use std::path::Path;
 use std::process::{Child, Command};
 
 use kvd_tests::http::{self, MARKUP_NAME, get};
-use kvd_tests::{Node, alone, free_port, repository, shards, shared, until};
+use kvd_tests::{Node, alone, free_port, repository, shards, shared, text, until};
 use serde_json::{Value, json};
 
 use crate::programs::client_script;
@@ -112,6 +112,32 @@ fn dashboard_queries() -> Vec<String> {
         .collect()
 }
 
+fn needs_shards_or_archive(query: &str) -> bool {
+    query.contains("kvd_shard") || query.contains("kvd_archive_")
+}
+
+#[test]
+fn prometheus_fills_the_panels_of_shards_and_the_archive() {
+    let (_shared, temp) = (shared(), tempfile::tempdir().unwrap());
+    let archive = temp.path().join("archive");
+    let nodes = ["a", "b", "c"].map(|name| {
+        let node = Node::new(temp.path(), name, "redb").with(&["--archive", text(&archive)]);
+        let (mut node, port) = http::listening(node, "127.0.0.1");
+        node.start();
+        (node, port)
+    });
+    let prometheus = Prometheus::start(temp.path(), &nodes.each_ref().map(|(_, port)| *port));
+    shards::add(&nodes[0].0, &nodes[1].0);
+    let mut queries = dashboard_queries();
+    queries.retain(|query| needs_shards_or_archive(query));
+    for metric in ["kvd_shard_slots", "kvd_archive_lag_seconds"] {
+        assert!(queries.iter().any(|it| it.contains(metric)), "{metric}");
+    }
+    for query in queries {
+        prometheus.wait_for(&query);
+    }
+}
+
 #[test]
 fn prometheus_fills_the_dashboard_and_notices_a_lost_quorum() {
     let (_shared, temp) = (shared(), tempfile::tempdir().unwrap());
@@ -128,7 +154,9 @@ fn prometheus_fills_the_dashboard_and_notices_a_lost_quorum() {
     );
     prometheus.wait_for("sum(kvd_ready) == 3");
     prometheus.wait_for(&format!("kvd_build_info{{name=`{MARKUP_NAME}`}}"));
-    for query in dashboard_queries() {
+    let mut queries = dashboard_queries();
+    queries.retain(|query| !needs_shards_or_archive(query));
+    for query in queries {
         // These nodes have no certificate.
         until(&query, || {
             prometheus.has_result(&query) || query.contains("kvd_tls_")

@@ -7,7 +7,7 @@ use std::path::Path;
 use kvd::exit;
 use kvd_tests::http::{exchange, get, listening, send};
 use kvd_tests::tls::{authority, client_config};
-use kvd_tests::{Node, free_port, refused, repository, shared, text, until};
+use kvd_tests::{Node, free_port, refused, repository, shards, shared, text, until};
 use rustls::{ClientConnection, StreamOwned};
 
 fn start(root: &Path, host: &str, flags: &[&str]) -> (Node, u16) {
@@ -80,7 +80,11 @@ fn metrics_count_commands_and_reveal_no_data() {
 #[test]
 fn alerts_dashboard_and_manual_name_only_metrics_that_exist() {
     let (_shared, temp) = (shared(), tempfile::tempdir().unwrap());
-    let (_node, port) = start(temp.path(), "127.0.0.1", &[]);
+    let (node, port) = start(temp.path(), "127.0.0.1", &[]);
+    // Some metrics exist only with shards.
+    let second = shards::start(temp.path(), 1, 1, &[]);
+    shards::add(&node, &second[0]);
+    until("it has shards", || node.info("shard_count").is_some());
     let metrics = get(port, "/metrics").body;
     let declared = declared(&metrics);
     for file in [
