@@ -36,6 +36,7 @@ spec:
             - secretRef: { name: kvd-archive }
           resources:
             requests: { cpu: 500m, memory: 1Gi }
+            limits: { memory: 2Gi }
           securityContext:
             allowPrivilegeEscalation: false
             readOnlyRootFilesystem: true

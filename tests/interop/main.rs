@@ -16,6 +16,7 @@ mod defaults;
 mod export;
 mod failover;
 mod grammar;
+mod helm;
 mod import;
 mod monitoring;
 mod once;

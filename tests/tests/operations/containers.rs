@@ -184,6 +184,15 @@ fn the_health_check_of_compose_needs_a_quorum_but_no_user() {
 }
 
 #[test]
+fn every_pod_has_a_memory_limit() {
+    for file in ["kubernetes/kvd.yaml", "kubernetes/restore.yaml"] {
+        let manifest = deploy(file);
+        let count = |key| values(&manifest, key).count();
+        assert_eq!(count("limits: { memory: "), count("image: "), "{file}");
+    }
+}
+
+#[test]
 fn the_pods_form_a_cluster_and_can_spool_an_import() {
     let (_shared, mut host, manifest) = (shared(), Host::new(), deploy("kubernetes/kvd.yaml"));
     let lines: Vec<_> = manifest.lines().map(str::trim).collect();

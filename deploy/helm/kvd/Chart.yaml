@@ -1,0 +1,6 @@
+apiVersion: v2
+name: kvd
+description: A Redis-protocol server on Raft, with shards
+type: application
+version: 0.4.0
+kubeVersion: ">=1.25.0-0"
