@@ -106,21 +106,18 @@ impl Archive {
         (names.next()).is_some_and(|first| names.any(|it| it != first))
     }
 
-    /// The timelines of each shard, by its name. Those of other clusters are left out.
-    pub fn into_shards(self) -> BTreeMap<String, Archive> {
-        let mut shards = BTreeMap::new();
+    /// The timelines of each cluster, by its id.
+    pub fn into_clusters(self) -> BTreeMap<u128, Archive> {
+        let mut clusters = BTreeMap::new();
         for timeline in self.timelines {
-            let Some(name) = timeline.shard.clone() else {
-                continue;
-            };
             let empty = || Archive {
                 store: self.store.clone(),
                 timelines: Vec::new(),
             };
-            let shard = shards.entry(name).or_insert_with(empty);
-            shard.timelines.push(timeline);
+            let cluster = clusters.entry(timeline.folder.cluster);
+            cluster.or_insert_with(empty).timelines.push(timeline);
         }
-        shards
+        clusters
     }
 
     fn describe_timelines(&self) -> String {

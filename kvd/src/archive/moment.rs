@@ -40,6 +40,8 @@ pub enum Reach {
     Within,
     /// The latest of those that have begun ends earlier. Its cluster may have been idle since.
     Ended { timeline: u128, end: Point },
+    /// One has passed it, and was then reset to an earlier time. It may have passed it again, idle.
+    Reset,
 }
 
 /// The state after an entry, or after some of its batches.
@@ -130,9 +132,16 @@ impl Timeline {
 
 impl Archive {
     pub fn reach(&self, time_ms: u64) -> Reach {
-        let runs = self.timelines.iter().flat_map(Timeline::runs);
-        let begun = runs.filter(|run| run.from.time_ms <= time_ms);
-        match begun.max_by_key(|run| run.to.time_ms) {
+        let mut latest = Vec::new();
+        for timeline in &self.timelines {
+            let mut begun = timeline.runs();
+            begun.retain(|run| run.from.time_ms <= time_ms);
+            latest.extend(begun.pop());
+            if begun.iter().any(|run| run.to.time_ms >= time_ms) {
+                return Reach::Reset;
+            }
+        }
+        match latest.into_iter().max_by_key(|run| run.to.time_ms) {
             None => Reach::Later,
             Some(run) if run.to.time_ms >= time_ms => Reach::Within,
             Some(run) => Reach::Ended {

@@ -13,6 +13,9 @@ pub type Slots = [u16; 2];
 pub struct ShardsStatus {
     /// Whether keys are spread over shards. Otherwise the cluster is listed as the only one.
     pub sharded: bool,
+    /// Identifies the set of shards, also after all are replaced. `None` without shards, or from 0.3.0.
+    #[serde(default)]
+    pub set_id: Option<String>,
     /// The shard of the node that answered. It is not listed if it has been removed.
     pub own: String,
     /// Why that shard serves no keys: it is a restored copy, was put back in time, or has been replaced.
@@ -228,6 +231,7 @@ mod tests {
         };
         let mut status = ShardsStatus {
             sharded: true,
+            set_id: None,
             own: "a".to_owned(),
             fenced: None,
             shards: vec![shard("a", "ready"), shard("b", "frozen")],

@@ -96,8 +96,10 @@ impl ShardPort {
             let stem = shard.name.trim_end_matches(|c: char| c.is_ascii_digit());
             (stem.to_owned(), shard.name.len(), shard.name.clone())
         });
+        let sharded = table.as_ref().is_some_and(|table| table.state.is_shared());
         ShardsStatus {
-            sharded: table.as_ref().is_some_and(|table| table.state.is_shared()),
+            sharded,
+            set_id: sharded.then(|| format!("{:032x}", map.id)),
             own: own.name.clone(),
             fenced,
             shards: compared(&shards),

@@ -37,6 +37,28 @@ pub struct ShardMoment {
     has_keys: bool,
     /// Those since the replay's base.
     handovers: Vec<Handover>,
+    /// It is a restored copy that has not taken a shard's place yet, or is fenced otherwise.
+    pub is_fenced: bool,
+    /// Its timeline ends before the moment, and it may have written since.
+    pub is_doubted: bool,
+}
+
+impl ShardMoment {
+    /// The id of its set of shards.
+    pub fn set(&self) -> Option<u128> {
+        self.shard.as_ref().map(|(_, map)| map.id)
+    }
+
+    /// Whether `other` knows that this cluster has left the set, which its own log does not show.
+    fn is_outdated_by(&self, other: &ShardMoment) -> bool {
+        let (Some((id, own)), Some((_, other))) = (&self.shard, &other.shard) else {
+            return false;
+        };
+        (own.shard(*id).zip(other.shard(*id))).is_some_and(|(own, known)| {
+            known.generation > own.generation
+                || (self.is_doubted && known.is_removed && !other.has_slots(*id))
+        })
+    }
 }
 
 /// The slots to take from one shard's log.
@@ -48,6 +70,8 @@ pub struct Share {
     pub handed_over: BTreeMap<u64, Vec<SlotRange>>,
     /// The shard has lost them, so no log has their keys.
     pub lost: Vec<SlotRange>,
+    /// They come from another log, because this one does not show their arrival.
+    pub awaited: Vec<SlotRange>,
 }
 
 impl Rebuilt {
@@ -100,6 +124,8 @@ impl Rebuilt {
         };
         Ok(ShardMoment {
             has_keys: state.is_none() && self.read(0, has_keys)?.map_err(engine_failed)?,
+            is_fenced: state.as_ref().is_some_and(|state| !serves(state)),
+            is_doubted: false,
             shard: state
                 .filter(serves)
                 .map(|state| (state.own().id, state.map)),
@@ -118,8 +144,8 @@ enum Origin {
     Owner {
         is_lost: bool,
     },
-    /// Before the entry with this index.
-    Before(u64),
+    /// Before the entry with this index, which hands it to the cluster at this position.
+    Before(u64, usize),
 }
 
 /// Gives each `wanted` slot to exactly one of the clusters. The error says why that is not possible.
@@ -143,31 +169,36 @@ pub fn divide(
     if shards().any(|(_, map)| map.id != first.id) {
         return Err("the timelines belong to different sets of shards".to_owned());
     }
+    let current = clusters.iter().enumerate().filter_map(|(at, cluster)| {
+        let (id, map) = cluster.shard.as_ref()?;
+        let is_outdated = clusters.iter().any(|other| cluster.is_outdated_by(other));
+        (!is_outdated).then_some((at, *id, map))
+    });
+    let current = Vec::from_iter(current);
     // A target that is absent, or has had the slot, may have changed its keys.
-    let is_awaited = |handover: &Handover, slot| {
-        shards().any(|(id, map)| *id == handover.to && map.run_at(slot).epoch < handover.epoch)
+    let awaiting = |handover: &Handover, slot| {
+        let mut targets = current.iter().filter(|(_, id, _)| *id == handover.to);
+        let found = targets.find(|(.., map)| map.run_at(slot).epoch < handover.epoch);
+        found.map(|(at, ..)| *at)
     };
     let mut chosen = vec![None; SlotRange::ALL.count()];
-    for (at, cluster) in clusters.iter().enumerate() {
-        let Some((id, map)) = &cluster.shard else {
-            continue;
-        };
+    for &(at, id, map) in &current {
         let mut offer = |slot: u16, epoch: u64, origin: Origin| {
             let known: &mut Option<(u64, usize, Origin)> = &mut chosen[usize::from(slot)];
             if known.is_none_or(|(other, ..)| (epoch > other) == are_at_their_ends) {
                 *known = Some((epoch, at, origin));
             }
         };
-        for run in map.runs.iter().filter(|run| run.owner == *id) {
+        for run in map.runs.iter().filter(|run| run.owner == id) {
             let is_lost = run.is_lost;
             (run.range.slots()).for_each(|slot| offer(slot, run.epoch, Origin::Owner { is_lost }));
         }
-        for handover in &cluster.handovers {
-            let awaited = handover
-                .range
-                .slots()
-                .filter(|it| is_awaited(handover, *it));
-            awaited.for_each(|slot| offer(slot, handover.epoch, Origin::Before(handover.index)));
+        for handover in &clusters[at].handovers {
+            for slot in handover.range.slots() {
+                if let Some(target) = awaiting(handover, slot) {
+                    offer(slot, handover.epoch, Origin::Before(handover.index, target));
+                }
+            }
         }
     }
     let mut unknown = Vec::new();
@@ -175,16 +206,14 @@ pub fn divide(
         let ranges = match found {
             Some((_, at, Origin::Owner { is_lost: false })) => &mut shares[at].owned,
             Some((_, at, Origin::Owner { is_lost: true })) => &mut shares[at].lost,
-            Some((_, at, Origin::Before(index))) => {
+            Some((_, at, Origin::Before(index, target))) => {
+                append(&mut shares[target].awaited, slot);
                 shares[at].handed_over.entry(index).or_default()
             }
             None if wanted(slot) => &mut unknown,
             None => continue,
         };
-        match ranges.last_mut() {
-            Some(SlotRange { last, .. }) if *last + 1 == slot => *last = slot,
-            _ => ranges.extend(SlotRange::new(slot, slot)),
-        }
+        append(ranges, slot);
     }
     match unknown.is_empty() {
         true => Ok(shares),
@@ -195,9 +224,16 @@ pub fn divide(
     }
 }
 
+fn append(ranges: &mut Vec<SlotRange>, slot: u16) {
+    match ranges.last_mut() {
+        Some(SlotRange { last, .. }) if *last + 1 == slot => *last = slot,
+        _ => ranges.extend(SlotRange::new(slot, slot)),
+    }
+}
+
 #[cfg(test)]
 mod tests {
-    use kvd_core::shards::Run;
+    use kvd_core::shards::{Run, Shard};
 
     use super::*;
 
@@ -215,9 +251,18 @@ mod tests {
             epoch,
             is_lost: false,
         });
+        let shards = [0, 1].map(|id| Shard {
+            id,
+            name: format!("shard{id}"),
+            cluster: id.into(),
+            generation: 0,
+            version: 0,
+            is_removed: false,
+            members: Vec::new(),
+        });
         let map = Map {
             id: 7,
-            shards: Vec::new(),
+            shards: shards.into(),
             runs: runs.into(),
         };
         ShardMoment {
@@ -266,7 +311,28 @@ mod tests {
     fn a_slot_between_two_shards_comes_from_before_its_handover() {
         let shares = divide(&[source(), shard(1, 0, 1)]).unwrap();
         assert_eq!(shares[0].handed_over, [(50, vec![LOW])].into());
-        assert_eq!(shares[1], Share::default());
+        assert_eq!([&shares[1].owned, &shares[1].awaited], [&[][..], &[LOW]]);
+    }
+
+    #[test]
+    fn a_cluster_that_was_replaced_or_removed_without_its_knowledge_has_no_slots() {
+        let knowing = |mut moment: ShardMoment, change: fn(&mut Shard)| {
+            change(&mut moment.shard.as_mut().unwrap().1.shards[1]);
+            moment
+        };
+        let successor = knowing(shard(1, 1, 2), |it| it.generation = 1);
+        let shares = divide(&[shard(0, 1, 2), shard(1, 1, 2), successor]).unwrap();
+        assert_eq!([&shares[1].owned, &shares[2].owned], [&[][..], &[LOW]]);
+
+        let heir = knowing(shard(0, 0, 3), |it| it.is_removed = true);
+        for (is_doubted, owner) in [(false, 1), (true, 0)] {
+            let removed = ShardMoment {
+                is_doubted,
+                ..shard(1, 1, 2)
+            };
+            let shares = divide(&[heir.clone(), removed]).unwrap();
+            assert_eq!(shares[owner].owned[0].first, LOW.first);
+        }
     }
 
     #[test]

@@ -147,6 +147,112 @@ fn one_find_and_one_load_undo_a_flushall_on_all_shards_during_a_rebalance() {
 }
 
 #[test]
+fn rebuilt_shards_load_a_time_at_which_a_lost_one_was_idle() {
+    let (_shared, temp) = (shared(), tempfile::tempdir().unwrap());
+    let archive = temp.path().join("archive");
+    let archive = text(&archive);
+    let flags = ["--archive", archive, "--archive-max-lag=1s"];
+    let nodes = two(temp.path(), &flags);
+    fill(&nodes);
+    await_archive(&nodes);
+    nodes[0].client().asks("FLUSHALL", "OK");
+    await_archive(&nodes);
+    drop(nodes);
+    let load = ["archive", "load", archive, &before_flushall(archive)];
+    let copies = [0, 1].map(|n| {
+        let mut copy = Node::new(temp.path(), &format!("copy{n}"), "redb").with(&flags);
+        let name = format!("--shard=shard{n}");
+        done(&["archive", "restore", archive, text(&copy.dir), &name]);
+        copy.start();
+        copy
+    });
+    shard(&copies[0], &format!("replace {}", copies[1].addr()));
+    await_archive(&copies);
+    run(
+        &copies[0],
+        &load,
+        0,
+        &["shard1 ends before", "has been replaced"],
+    );
+    assert_filled(&copies[0]);
+    await_archive(&copies);
+    run(&copies[0], &load[..3], 0, &["keys added: 0"]);
+}
+
+#[test]
+fn a_load_takes_no_keys_of_other_clusters_in_the_archive() {
+    let (_shared, temp) = (shared(), tempfile::tempdir().unwrap());
+    let archive = temp.path().join("archive");
+    let archive = text(&archive);
+    let flags = ["--archive", archive, "--archive-max-lag=1s"];
+    let (ours, theirs) = (
+        two(&temp.path().join("a"), &flags),
+        two(&temp.path().join("b"), &flags),
+    );
+    let mut single = [Node::new(temp.path(), "single", "redb").with(&flags)];
+    single[0].start();
+    single[0].client().asks("SET mine 1", "OK");
+    fill(&theirs);
+    ours[0].client().asks("SET b 1", "OK");
+    [&ours[..], &theirs, &single]
+        .into_iter()
+        .for_each(await_archive);
+    let load = ["archive", "load", archive];
+    run(
+        &single[0],
+        &load,
+        exit::CONFIG,
+        &["not one of those shards"],
+    );
+    run(
+        &ours[0],
+        &load,
+        0,
+        &["keys added: 0, left because they exist: 1"],
+    );
+}
+
+#[test]
+fn a_load_refuses_slots_whose_arrival_is_not_archived() {
+    let (_shared, temp) = (shared(), tempfile::tempdir().unwrap());
+    let archive = temp.path().join("archive");
+    let archive = text(&archive);
+    let mut nodes = two(temp.path(), &["--archive", archive]);
+    nodes[0].client().asks("SET b old", "OK");
+    for (node, lag) in nodes.iter_mut().zip(["1s", "1h"]) {
+        node.terminate();
+        node.set_env("KVD_ARCHIVE_MAX_LAG", Some(lag));
+        node.start();
+    }
+    move_slots(&nodes[0], 3300, 3300, "shard1");
+    nodes[1].client().asks("SET b new", "OK");
+    let set_ms = time_ms(&nodes[1]);
+    until("the write is in the past", || time_ms(&nodes[0]) > set_ms);
+    nodes[0].client().asks("SET f 1; FLUSHALL", "OK; OK");
+    await_archive(&nodes[..1]);
+    nodes[1].kill();
+    let time = before_flushall(archive);
+    let load = ["archive", "load", archive, &time, "--slots=3300"];
+    run(&nodes[0], &load, exit::CONFIG, &["shard1 ends before"]);
+}
+
+#[test]
+fn a_load_refuses_a_time_that_an_idle_shard_may_have_had_twice() {
+    let (_shared, temp) = (shared(), tempfile::tempdir().unwrap());
+    let archive = temp.path().join("archive");
+    let archive = text(&archive);
+    let nodes = skewed(temp.path(), &["--archive", archive, "--archive-max-lag=1s"]);
+    for off_ms in [3_600_000, 0] {
+        std::fs::write(nodes[1].dir.with_extension("clock"), off_ms.to_string()).unwrap();
+        (nodes[1].client()).asks("RAFT.RESETTIME; FLUSHDB", "OK; OK");
+    }
+    await_archive(&nodes);
+    let time = format!("--time={}", kvd::date::iso(time_ms(&nodes[0])));
+    let load = ["archive", "load", archive, &time];
+    run(&nodes[0], &load, exit::CONFIG, &["shard1", "it was reset"]);
+}
+
+#[test]
 fn a_load_has_every_key_at_each_time_around_a_move_between_skewed_clocks() {
     let (_shared, temp) = (shared(), tempfile::tempdir().unwrap());
     let archive = temp.path().join("archive");

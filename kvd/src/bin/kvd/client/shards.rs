@@ -21,6 +21,8 @@ pub(crate) enum Layout {
 
 pub(crate) struct Shards {
     pub(crate) all: Vec<Shard>,
+    /// `None` if the asked node runs 0.3.0.
+    pub(crate) set_id: Option<String>,
     /// The name of the asked node's shard.
     pub(crate) own: String,
     /// Why that node serves no keys. Its map may then be of any age.
@@ -109,6 +111,7 @@ impl Shards {
         };
         Shards {
             all: status.shards.into_iter().map(shard).collect(),
+            set_id: status.set_id,
             own: status.own,
             fenced: status.fenced,
         }

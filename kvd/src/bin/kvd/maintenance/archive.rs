@@ -57,7 +57,7 @@ pub(crate) struct ArchiveFlags {
 #[derive(Debug, clap::Args)]
 #[group(multiple = false)]
 pub(crate) struct MomentFlags {
-    /// The state at this time: ISO 8601 with a zone, or '10m ago' [default: the archive's end]
+    /// The state at this time: ISO 8601, the output of `date`, Unix time, or '10m ago' [default: the archive's end]
     #[arg(long, value_parser = time)]
     time: Option<u64>,
     /// The state after this log entry
@@ -72,7 +72,7 @@ pub(crate) struct MomentFlags {
 pub(crate) struct FindFlags {
     #[command(flatten)]
     archive: ArchiveFlags,
-    /// Not before this time: ISO 8601 with a zone, or '10m ago'
+    /// Not before this time: ISO 8601, the output of `date`, Unix time, or '10m ago'
     #[arg(long, value_name = "TIME", value_parser = time, alias = "from")]
     since: Option<u64>,
     /// Not after this time
@@ -254,6 +254,7 @@ fn find(flags: &FindFlags) -> Result<(), Failed> {
             })?;
         }
         let effective = found.iter().find(|it| it.had_effect != Some(false));
+        let effective = effective.filter(|_| timeline.shard.is_some());
         times_ms.extend(effective.map(|it| it.point.time_ms));
         let end = timeline.end().unwrap_or_default();
         say!("{timeline}, archived up to {end}");
