@@ -28,6 +28,7 @@ auth:
   # The key of that Secret that holds an ACL file with the first users.
   aclFileKey: ""
   # The login of the Jobs: a user, and the key of that Secret that holds its password.
+  # A new shard must accept it too, so a user other than default must be in the ACL file.
   jobUser: default
   jobPasswordKey: password
 
