@@ -28,15 +28,18 @@ pub struct NodeAccess {
     pub tls_cert_file: Option<PathBuf>,
     /// The key of that certificate.
     pub tls_key_file: Option<PathBuf>,
+    /// Names the first line that was not understood. It may have been meant for one of the above.
+    #[doc(hidden)]
+    pub warning: Option<String>,
 }
 
 impl Sources {
-    /// How to reach a node with these settings. Values that a node would refuse are ignored, since
-    /// its flags may have overridden them. A line that is not understood is an error.
+    /// How to reach a node with these settings. Directives that a node would refuse are ignored,
+    /// since its flags may have overridden them.
     #[doc(hidden)]
     pub fn node_access(self) -> Result<NodeAccess, ConfigError> {
         let merged = self.merge()?;
-        merged.redis.check_understood()?;
+        let warning = merged.redis.check_understood().err().map(|error| error.0);
         let mut values = merged.values;
         values.resolve_tls_addr();
         let local = |addr: &str| reachable(addr, "localhost:0");
@@ -44,6 +47,7 @@ impl Sources {
         let host = split(&local(&join(split(&values.addr).0, 0))).0.to_owned();
         Ok(NodeAccess {
             host,
+            warning,
             plain_addr: (!is_off(&values.addr)).then(|| local(&values.addr)),
             tls_addr: values.tls_addr.as_deref().map(local),
             unixsocket: values.unixsocket,

@@ -66,7 +66,7 @@ impl NodeConfig {
         values.resolve_sentinel(&given, &mut warnings)?;
         scale_timeouts(&mut values, &given)?;
         resolve_password(&mut values, &mut warnings)?;
-        let users = users::initial(&values, &redis.users)?;
+        let users = users::initial(&values, &redis.users, &mut warnings)?;
         warnings.extend(users.iter().filter_map(Declared::warning));
         values.check_http()?;
         size_read_cache(&mut values, &given);

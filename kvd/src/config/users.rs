@@ -32,7 +32,7 @@ pub fn users_in_file(path: &Path, all_channels: bool) -> Result<Vec<Declared>, C
     let mut merged = Sources::default().merge_with(Some((path, &text)))?;
     merged.redis.check_understood()?;
     merged.values.acl_pubsub_default |= all_channels;
-    configured(&merged.values, &merged.redis.users)
+    configured(&merged.values, &merged.redis.users, None)
 }
 
 /// The users of the lines of an ACL file or of ACL LIST. `source` names them in errors.
@@ -41,6 +41,10 @@ pub fn users_in_list(
     text: &str,
     reading: Reading,
 ) -> Result<Vec<Declared>, ConfigError> {
+    parse(&listed(source, text)?, reading, None)
+}
+
+fn listed(source: &str, text: &str) -> Result<Vec<Directive>, ConfigError> {
     let mut directives = Vec::new();
     for (number, line) in lines(text) {
         let origin = format!("{source} line {number}: ");
@@ -59,12 +63,16 @@ pub fn users_in_list(
         let name = "user".to_owned();
         directives.push(Directive { name, args, origin });
     }
-    parse(&directives, reading)
+    Ok(directives)
 }
 
 /// The users that a node creates in a cluster that has none.
-pub(super) fn initial(values: &Values, lines: &[Directive]) -> Result<Vec<Declared>, ConfigError> {
-    let mut users = configured(values, lines)?;
+pub(super) fn initial(
+    values: &Values,
+    lines: &[Directive],
+    warnings: &mut Vec<String>,
+) -> Result<Vec<Declared>, ConfigError> {
+    let mut users = configured(values, lines, Some(warnings))?;
     let Some(at) = users.iter().position(|one| one.name == DEFAULT_USER) else {
         return Ok(users);
     };
@@ -83,16 +91,24 @@ pub(super) fn initial(values: &Values, lines: &[Directive]) -> Result<Vec<Declar
     Ok(users)
 }
 
-fn configured(values: &Values, lines: &[Directive]) -> Result<Vec<Declared>, ConfigError> {
+fn configured(
+    values: &Values,
+    lines: &[Directive],
+    warnings: Option<&mut Vec<String>>,
+) -> Result<Vec<Declared>, ConfigError> {
     let reading = Reading {
         all_channels: values.acl_pubsub_default,
         is_from_server: false,
     };
     match (&values.aclfile, lines.first()) {
-        (None, _) => parse(lines, reading),
+        (None, _) => parse(lines, reading, warnings),
         (Some(path), None) => {
             let source = format!("aclfile {}", path.display());
-            users_in_list(&source, &read(path, "aclfile ")?, reading)
+            parse(
+                &listed(&source, &read(path, "aclfile ")?)?,
+                reading,
+                warnings,
+            )
         }
         (Some(_), Some(line)) => Err(ConfigError(format!(
             "{}user contradicts aclfile; keep all users in one place",
@@ -101,13 +117,26 @@ fn configured(values: &Values, lines: &[Directive]) -> Result<Vec<Declared>, Con
     }
 }
 
-fn parse(lines: &[Directive], reading: Reading) -> Result<Vec<Declared>, ConfigError> {
+/// An invisible character in a user's line is an error, or with `warnings` one of those: a node must
+/// start with a file that an earlier release accepted.
+fn parse(
+    lines: &[Directive],
+    reading: Reading,
+    mut warnings: Option<&mut Vec<String>>,
+) -> Result<Vec<Declared>, ConfigError> {
     let (mut users, mut names) = (Vec::new(), BTreeSet::new());
     for Directive { args, origin, .. } in lines {
         // Otherwise the rules after it would become part of a name or a password.
-        if !reading.is_from_server {
-            check_blanks(&args.join(" ".as_ref()).to_string_lossy())
-                .map_err(|reason| ConfigError(format!("{origin}{reason}")))?;
+        let line = args.join(" ".as_ref());
+        // The two joiners are part of the spelling of Persian and of Indic scripts.
+        let line = line.to_string_lossy().replace(['\u{200c}', '\u{200d}'], "");
+        if !reading.is_from_server
+            && let Err(reason) = check_blanks(&line)
+        {
+            match &mut warnings {
+                Some(warnings) => warnings.push(format!("{origin}{reason}")),
+                None => return Err(ConfigError(format!("{origin}{reason}"))),
+            }
         }
         let mut words: Vec<_> = args.iter().map(|arg| arg.as_encoded_bytes()).collect();
         // As in Redis, a single argument holds the whole declaration.

@@ -328,7 +328,20 @@ fn tools_skip_no_line_that_they_do_not_understand() {
     fs::write(&path, "hz 1\nprot 7000").unwrap();
     let mut sources = Sources::default();
     sources.set_file(&path);
-    assert!(sources.node_access().unwrap_err().0.contains("line 2: "));
+    let warning = sources.node_access().unwrap().warning;
+    assert!(warning.unwrap().contains("line 2: "));
+}
+
+#[test]
+fn a_node_starts_with_an_invisible_character_in_a_user_and_warns() {
+    let temp = tempfile::tempdir().unwrap();
+    let path = temp.path().join("users.acl");
+    fs::write(&path, "user a on >p ~a\u{200c}b\nuser b on >pass\u{a0}word").unwrap();
+    let config = start(&["--aclfile", path.to_str().unwrap()], "").unwrap();
+    assert_eq!(config.users.len(), 2);
+    let mut warnings = config.warnings.iter().filter(|text| text.contains("U+"));
+    assert!(warnings.next().unwrap().contains("line 2: "));
+    assert_eq!(warnings.next(), None);
 }
 
 #[test]

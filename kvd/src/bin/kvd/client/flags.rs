@@ -167,10 +167,14 @@ impl ConnectFlags {
 pub(super) fn read_password(path: &Path) -> Result<String, ConfigError> {
     let (password, warning) = config::read_password(path)?;
     if let Some(warning) = warning {
-        // A closed standard error must not stop the subcommand.
-        let _ = writeln!(io::stderr(), "warning: {warning}");
+        warn(&warning);
     }
     Ok(password)
+}
+
+fn warn(warning: &str) {
+    // A closed standard error must not stop the subcommand.
+    let _ = writeln!(io::stderr(), "warning: {warning}");
 }
 
 /// How to reach a node that has this configuration file. A local one also has this process's
@@ -190,7 +194,11 @@ pub(crate) fn node_access(file: Option<&Path>, is_local: bool) -> Result<NodeAcc
     if let Some(file) = file.or(inherited.as_deref()) {
         sources.set_file(file);
     }
-    sources.node_access()
+    let access = sources.node_access()?;
+    if let Some(warning) = &access.warning {
+        warn(&format!("a line is ignored: {warning}"));
+    }
+    Ok(access)
 }
 
 pub(crate) fn path_variable(name: &str) -> Option<PathBuf> {
