@@ -46,6 +46,9 @@ pub const HISTORY_LEVEL: u16 = 10;
 /// An engine may hold deltas, which an earlier version would not see.
 pub const DELTAS_LEVEL: u16 = 10;
 
+/// JSON documents, and search indexes.
+pub const DOCUMENTS_LEVEL: u16 = 10;
+
 /// A release of Redis whose behaviour kvd follows.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Redis {
