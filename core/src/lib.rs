@@ -17,6 +17,7 @@ pub mod address;
 pub mod command;
 mod compat;
 pub mod hex;
+pub mod json;
 pub mod keyspace;
 pub mod level;
 pub mod pubsub;

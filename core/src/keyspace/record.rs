@@ -7,7 +7,7 @@
 //! | --- | --- |
 //! | 1 | expires at ms u64 |
 //! | 2 | created index u64, created ordinal u32; never written |
-//! | 4 | none: the payload is a collection rather than the bytes of a string |
+//! | 4 | none: the payload is a collection rather than the bytes of a string or document |
 //! | 8 | the id of the collection's pages u64 |
 //! | 16 | the first and the last deadline of a hash's fields, ms u64 each |
 //! | 32 | the time of its row in the expiry index, if that is before the expiry, ms u64 |
@@ -31,6 +31,8 @@ pub enum Kind {
     Hash,
     /// A stream.
     Stream,
+    /// A JSON document.
+    Json,
 }
 
 impl Kind {
@@ -43,6 +45,7 @@ impl Kind {
             4 => Kind::SortedSet,
             5 => Kind::Hash,
             6 => Kind::Stream,
+            7 => Kind::Json,
             _ => return None,
         })
     }
@@ -55,6 +58,7 @@ impl Kind {
             Kind::SortedSet => 4,
             Kind::Hash => 5,
             Kind::Stream => 6,
+            Kind::Json => 7,
         }
     }
 
@@ -67,6 +71,17 @@ impl Kind {
             Kind::SortedSet => "zset",
             Kind::Hash => "hash",
             Kind::Stream => "stream",
+            Kind::Json => "ReJSON-RL",
+        }
+    }
+
+    /// Whether a record of this type may have a collection as its payload, or else plain bytes.
+    #[inline]
+    pub(super) fn allows_layout(self, structured: bool) -> bool {
+        match self {
+            Kind::String => true,
+            Kind::Json => !structured,
+            _ => structured,
         }
     }
 }
@@ -247,8 +262,9 @@ fn decode_known(record: &[u8]) -> Option<(Header, &[u8])> {
     let (&[kind, flags], rest) = record.split_first_chunk()?;
     let kind = Kind::from_code(kind)?;
     let structured = flags & FLAG_STRUCTURED != 0;
-    let needs_structure = kind != Kind::String || flags & (FLAG_PAGES | FLAG_FIELDS) != 0;
-    if flags & !ALL_FLAGS != 0 || needs_structure && !structured {
+    let needs_structure = flags & (FLAG_PAGES | FLAG_FIELDS) != 0;
+    if flags & !ALL_FLAGS != 0 || needs_structure && !structured || !kind.allows_layout(structured)
+    {
         return None;
     }
     let (modified, rest) = rest.split_first_chunk()?;

@@ -340,7 +340,7 @@ mod tests {
             let set = SlotSet::of([range]);
             assert!((0..SLOTS).all(|slot| set.contains(slot) == range.contains(slot)));
             let missing: usize = set.gaps(SlotRange::ALL).iter().map(|gap| gap.count()).sum();
-            assert_eq!(missing + range.count(), SLOTS.into());
+            assert_eq!(missing + range.count(), usize::from(SLOTS));
         }
     }
 

@@ -229,7 +229,7 @@ impl<'a> View<'a> {
         let mut chunked = None;
         let found = self.record(key, &mut |header, payload| {
             let right = header.meta.kind == Kind::String;
-            if !header.layout.structured {
+            if right && !header.layout.structured {
                 out(payload);
             } else if right {
                 chunked = Some((

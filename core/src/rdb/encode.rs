@@ -1,7 +1,7 @@
 //! Serializes stored values. The plain encodings need no buffer, and Redis packs them as it loads.
 
 use super::format::{FIELD_EXPIRY_VERSION, Revision, VALKEY_VERSION, VERSION};
-use super::{Output, Result, format, stream};
+use super::{Output, Result, document, format, stream};
 use crate::keyspace::collection::{Collection, Tree, damaged};
 use crate::keyspace::types::hash::Hash;
 use crate::keyspace::types::sorted_set::{Scored, SortedSet};
@@ -52,6 +52,11 @@ impl Encoder<'_, '_> {
                 let mut written = Ok(());
                 let exists = view.string(key, |value| written = self.string(value))?;
                 return written.map(|()| exists.then_some(VERSION));
+            }
+            Some(Kind::Json) => {
+                self.begin(format::MODULE)?;
+                view.document(key, |text| document::write(text, self.out))?
+                    .transpose()?;
             }
             Some(Kind::Hash) => return self.hash(&Hash::open(view, key)?).map(Some),
             Some(Kind::List) => self.list(&view.collection(key, Kind::List)?)?,

@@ -167,6 +167,7 @@ impl<R: Read> FileReader<R> {
                 input,
                 number,
                 version: self.version,
+                takes_documents: true,
             },
         ))
     }

@@ -17,6 +17,8 @@ pub(super) const LIST: u8 = 1;
 pub(super) const SET: u8 = 2;
 pub(super) const HASH: u8 = 4;
 pub(super) const SORTED_SET: u8 = 5;
+/// Only for documents.
+pub(crate) const MODULE: u8 = 7;
 pub(super) const STREAM: u8 = 19;
 pub(super) const STREAM_WITH_PRODUCERS: u8 = 26;
 pub(super) const VALKEY_EXPIRING_HASH: u8 = 22;
@@ -24,7 +26,6 @@ pub(super) const EXPIRING_HASH: u8 = 24;
 
 // Types that kvd can only skip or name.
 pub(super) const OPAQUE_MODULE: u8 = 6;
-pub(super) const MODULE: u8 = 7;
 pub(super) const ARRAY: u8 = 28;
 const RATE_LIMITER: u8 = 33;
 

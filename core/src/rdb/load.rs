@@ -88,7 +88,7 @@ impl<'a> Builder<'a> {
                 expired: BTreeSet::new(),
             },
             Kind::Stream => Builder::Stream(Stream::new(collection)?, level),
-            Kind::String => unreachable!("a string has no items"),
+            Kind::String | Kind::Json => unreachable!("only collections have items"),
         })
     }
 

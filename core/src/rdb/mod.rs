@@ -7,6 +7,7 @@
 //! RESTORE decodes when its entry is applied, so accepting or refusing more needs a feature level.
 
 mod decode;
+pub(crate) mod document;
 mod encode;
 pub mod export;
 pub mod file;
@@ -30,7 +31,7 @@ use std::io::{self, Write};
 
 pub(crate) use self::encode::encode;
 pub use self::format::unseal;
-pub(crate) use self::format::{Encoding, STRING, seal, unseal_at};
+pub(crate) use self::format::{Encoding, MODULE, STRING, seal, unseal_at};
 pub(crate) use self::input::{Bounds, Input, non_negative};
 pub(crate) use self::load::{Builder, load, stored_bytes};
 pub(crate) use self::output::Output;

@@ -6,8 +6,9 @@ use std::rc::Rc;
 
 use super::format::{ARRAY, MODULE, OPAQUE_MODULE, VALKEY_VERSION};
 use super::load::{check_name, stored_bytes};
-use super::{Encoding, Error, Input, Item, Result, STRING, decode};
+use super::{Encoding, Error, Input, Item, Result, STRING, decode, document};
 use crate::keyspace::{Kind, Limits};
+use crate::level::DOCUMENTS_LEVEL;
 
 /// By how much one item or transaction of an import may exceed the limit on values. The rest of the
 /// room in a log entry is for the batch around it.
@@ -18,6 +19,7 @@ pub struct Value<'r> {
     pub(super) input: Input<'r>,
     pub(super) number: u8,
     pub(super) version: u16,
+    pub(super) takes_documents: bool,
 }
 
 impl<'r> Value<'r> {
@@ -29,7 +31,15 @@ impl<'r> Value<'r> {
             input,
             number,
             version,
+            takes_documents: true,
         })
+    }
+
+    /// The same value, for a cluster at this feature level instead of the newest.
+    #[must_use]
+    pub fn at_level(mut self, level: u16) -> Self {
+        self.takes_documents = level >= DOCUMENTS_LEVEL;
+        self
     }
 
     /// After [`Self::read`], the result describes a flaw of the value that was corrected.
@@ -37,7 +47,7 @@ impl<'r> Value<'r> {
         self.input.warning.insert(Rc::default()).clone()
     }
 
-    /// Visits the items; a string is one [`Item::Element`]. If the value does not fit into kvd, it is
+    /// Visits the items; a string or document is one [`Item::Element`]. If the value does not fit into kvd, it is
     /// still read to its end, and the reason is returned.
     pub fn read(
         mut self,
@@ -49,8 +59,19 @@ impl<'r> Value<'r> {
         let has_skipped = input.has_skipped.clone();
         match self.number {
             MODULE => {
-                let module = skip_module(input)?;
-                return Ok(Some(format!("the module type {module} is not supported")));
+                let id = input.length()?;
+                if !document::is_document(id) || !self.takes_documents {
+                    skip_fields(input)?;
+                    let module = module_name(id);
+                    return Ok(Some(format!("the module type {module} is not supported")));
+                }
+                // Both the text and its digest are then those that the cluster will have.
+                match document::compact(&document::read_text(input)?) {
+                    _ if has_skipped.get() => {}
+                    Ok(text) if text.len() as u64 > limit => misfit = Some(too_long("a value")),
+                    Ok(text) => visit(Kind::Json, Item::Element(&text))?,
+                    Err(error) => misfit = Some(error.to_string()),
+                }
             }
             OPAQUE_MODULE => {
                 let module = module_name(input.length()?);
@@ -85,9 +106,14 @@ impl<'r> Value<'r> {
 /// Skips the tagged fields that a module has saved, and returns the name of its type.
 pub(super) fn skip_module(input: &mut Input<'_>) -> Result<String> {
     let name = module_name(input.length()?);
+    skip_fields(input)?;
+    Ok(name)
+}
+
+fn skip_fields(input: &mut Input<'_>) -> Result<()> {
     loop {
         match input.length()? {
-            0 => return Ok(name),
+            0 => return Ok(()),
             1 | 2 => _ = input.length()?,
             3 => _ = input.array::<4>()?,
             4 => _ = input.array::<8>()?,

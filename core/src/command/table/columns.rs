@@ -59,6 +59,8 @@ pub(crate) enum Family {
     Bitmap,
     HyperLogLog,
     Geo,
+    Json,
+    Search,
     Scripting,
 }
 
@@ -73,6 +75,8 @@ pub(crate) const FAMILIES: &[(Family, &str, &str)] = &[
     (Family::Bitmap, "bitmap", "Bitmaps"),
     (Family::HyperLogLog, "hyperloglog", "HyperLogLog"),
     (Family::Geo, "geo", "Geospatial indexes"),
+    (Family::Json, "json", "JSON"),
+    (Family::Search, "search", "Search"),
     (Family::Released(Group::Generic), "generic", "Keys"),
     (Family::Scripting, "scripting", "Scripts and functions"),
     (Family::Released(Group::PubSub), "pubsub", "Pub/Sub"),

@@ -17,6 +17,26 @@ impl Txn<'_> {
     ///
     /// `TooLarge`, or an engine error.
     pub fn set_string(&mut self, key: &[u8], value: &[u8], expire: Expire) -> Result<(), Failure> {
+        self.set_flat(Kind::String, key, value, expire)
+    }
+
+    /// As [`Self::set_string`], for a document. `text` must be compact and within the limits of `json`.
+    pub(crate) fn set_document(
+        &mut self,
+        key: &[u8],
+        text: &[u8],
+        expire: Expire,
+    ) -> Result<(), Failure> {
+        self.set_flat(Kind::Json, key, text, expire)
+    }
+
+    fn set_flat(
+        &mut self,
+        kind: Kind,
+        key: &[u8],
+        value: &[u8],
+        expire: Expire,
+    ) -> Result<(), Failure> {
         self.check(What::Key, key.len())?;
         self.check(What::Value, value.len())?;
         let place = Place::of(key);
@@ -37,7 +57,7 @@ impl Txn<'_> {
             key,
             old,
             Value {
-                kind: Kind::String,
+                kind,
                 expires_at_ms,
                 layout: Layout::default(),
                 payload: value,

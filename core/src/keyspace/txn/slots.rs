@@ -282,7 +282,7 @@ fn read_record<'c>(chunk: &'c [u8], at: &mut usize) -> Option<(Db, &'c [u8], Val
         },
         payload,
     };
-    (structured || kind == Kind::String && flags == 0).then_some((
+    (kind.allows_layout(structured) && (structured || flags == 0)).then_some((
         db,
         key,
         value,

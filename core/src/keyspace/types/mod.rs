@@ -1,6 +1,7 @@
 //! The data types, built on records and collections.
 
 pub(crate) mod hash;
+mod json;
 pub(super) mod members;
 pub(crate) mod sorted_set;
 pub(crate) mod stream;

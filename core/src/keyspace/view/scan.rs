@@ -2,7 +2,7 @@
 
 use super::View;
 use crate::keyspace::encoding::Place;
-use crate::keyspace::{Failure, RecordMeta};
+use crate::keyspace::{Failure, Kind, RecordMeta};
 use crate::storage::{Flow, continue_if};
 
 impl View<'_> {
@@ -49,7 +49,8 @@ impl View<'_> {
                 out(
                     key,
                     &header.meta,
-                    (!header.layout.structured).then_some(payload),
+                    (header.meta.kind == Kind::String && !header.layout.structured)
+                        .then_some(payload),
                 );
             }
             Flow::Continue

@@ -160,8 +160,8 @@ fn copy(call: &Call<'_>, txn: &mut Txn<'_>) -> Answer {
     if kind.is_none() || (!options.replace && txn.view().select(db)?.exists(to)?) {
         return Ok(Reply::Int(0));
     }
-    // A string is already bounded by the limit on values.
-    if kind != Some(Kind::String) {
+    // Strings and documents are already bounded by the limit on values.
+    if !matches!(kind, Some(Kind::String | Kind::Json)) {
         let bytes = txn.view().value_bytes(from)?.unwrap_or(0);
         ResultSize::new(0, bytes)?.charge(txn)?;
     }

@@ -7,7 +7,7 @@ use crate::command::table::key_flags::KeyFlags;
 use crate::command::{Answer, Call, Failure, Flags, Group, Spec};
 use crate::keyspace::collection::Edit;
 use crate::keyspace::{Expire, Txn, View};
-use crate::level::DATA_TYPES_LEVEL;
+use crate::level::{DATA_TYPES_LEVEL, DOCUMENTS_LEVEL};
 use crate::rdb;
 use crate::rdb::{Bounds, Encoding, Input};
 use crate::resp::Reply;
@@ -122,6 +122,7 @@ fn restore(call: &Call<'_>, txn: &mut Txn<'_>) -> Answer {
 /// The contents of a payload.
 enum Value {
     String(Vec<u8>),
+    Document(Vec<u8>),
     Collection(Box<Edit>),
 }
 
@@ -152,6 +153,12 @@ impl Value {
         if !has_types {
             return Err(rdb::Error::Unsupported("only strings can be restored".into()).into());
         }
+        if number == rdb::MODULE && txn.level() >= DOCUMENTS_LEVEL {
+            let text = rdb::document::read(&mut input)?;
+            rdb::ensure(rest.is_empty())?;
+            ResultSize::new(1, text.len().saturating_sub(payload.len()) as u64)?.charge(txn)?;
+            return Ok(Value::Document(text));
+        }
         let (edit, size) = rdb::load(
             &txn.view(),
             key,
@@ -173,19 +180,15 @@ impl Value {
         key: &[u8],
         expires_at_ms: Option<u64>,
     ) -> Result<bool, Failure> {
+        let expire = expires_at_ms.map_or(Expire::Clear, Expire::At);
         match self {
-            Value::String(string) => {
-                txn.set_string(
-                    key,
-                    &string,
-                    expires_at_ms.map_or(Expire::Clear, Expire::At),
-                )?;
-                Ok(true)
-            }
+            Value::String(string) => txn.set_string(key, &string, expire).map(|()| true),
+            Value::Document(text) => txn.set_document(key, &text, expire).map(|()| true),
             Value::Collection(edit) => {
                 txn.save(key, *edit, &[])?;
-                Ok(txn.set_expiry(key, expires_at_ms)?)
+                txn.set_expiry(key, expires_at_ms)
             }
         }
+        .map_err(Failure::from)
     }
 }

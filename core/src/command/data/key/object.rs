@@ -72,12 +72,12 @@ fn encoding(call: &Call<'_>, view: &View<'_>) -> Answer {
     let has_listpack = match meta.kind {
         Kind::Hash | Kind::SortedSet => true,
         Kind::List | Kind::Set => view.redis() >= Redis::V7_4,
-        Kind::String | Kind::Stream => false,
+        Kind::String | Kind::Stream | Kind::Json => false,
     };
     Ok(Reply::bulk(match meta.kind {
         Kind::String if integer_value(view, key, &meta)?.is_some() => "int",
         Kind::String if meta.payload_len <= EMBEDDED_BYTES_MAX => "embstr",
-        Kind::String => "raw",
+        Kind::String | Kind::Json => "raw",
         _ if has_listpack && view.collection(key, meta.kind)?.page_bytes() == 0 => "listpack",
         Kind::Hash | Kind::Set => "hashtable",
         Kind::SortedSet => "skiplist",

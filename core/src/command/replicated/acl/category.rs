@@ -34,6 +34,8 @@ categories! {
     18 CONNECTION "connection",
     19 TRANSACTION "transaction",
     20 SCRIPTING "scripting",
+    21 JSON "json",
+    22 SEARCH "search",
 }
 
 const BY_FLAG: [(Flags, u32); 6] = [
@@ -106,6 +108,8 @@ fn of_family(family: Family) -> u32 {
         Family::Bitmap => BITMAP,
         Family::HyperLogLog => HYPERLOGLOG,
         Family::Geo => GEO,
+        Family::Json => JSON,
+        Family::Search => SEARCH,
         Family::Scripting => SCRIPTING,
         Family::Released(Group::Generic) => KEYSPACE,
         Family::Released(Group::String) => STRING,

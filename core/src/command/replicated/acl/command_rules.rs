@@ -11,7 +11,7 @@ use crate::level::Redis;
 
 /// Commands and categories of Redis and Valkey that kvd lacks. Rules may name them, so that a user can
 /// be copied from there.
-const ABSENT: &str = "@array @bloom @cms @cuckoo @json @search @tdigest @timeseries @topk \
+const ABSENT: &str = "@array @bloom @cms @cuckoo @tdigest @timeseries @topk \
     @vectorset arcount ardel ardelrange arget argetrange argrep arinfo arinsert arlastitems arlen \
     armget armset arnext arop arring arscan arseek arset client|import-source clusterscan \
     cluster|addslots cluster|addslotsrange cluster|bumpepoch cluster|cancelslotmigrations \

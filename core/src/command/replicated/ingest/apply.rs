@@ -5,6 +5,7 @@ use super::{IMPORT, keys, refusal, replica};
 use crate::command::replicated::eval::{Catalog, Library};
 use crate::command::{Failure, contained};
 use crate::keyspace::{Expire, Kind, Ownership, Txn, slot};
+use crate::level::DOCUMENTS_LEVEL;
 use crate::rdb;
 use crate::rdb::{Bounds, Builder, Item, quoted};
 use crate::resp::Reply;
@@ -18,6 +19,8 @@ pub(super) fn store_all(records: &[u8], txn: &mut Txn<'_>) -> Result<(), Failure
     let (mut reader, ownership) = (Reader::new(records), txn.view().ownership()?);
     contained(&IMPORT, || {
         while let Some(head) = reader.key()? {
+            // Earlier versions fail here too, because they do not know the type.
+            rdb::ensure(head.kind != Kind::Json || txn.level() >= DOCUMENTS_LEVEL)?;
             check_owned(ownership.as_ref(), head.name)?;
             store(&head, &mut reader, txn).map_err(|error| {
                 let offset = head.offset.map(|offset| format!("offset {offset}, "));
@@ -43,9 +46,12 @@ fn check_owned(ownership: Option<&Ownership>, key: &[u8]) -> Result<(), Failure>
 /// A new value overwrites an earlier one, since SCAN may return a key twice.
 fn store(head: &Head<'_>, reader: &mut Reader<'_>, txn: &mut Txn<'_>) -> rdb::Result<()> {
     txn.select(head.db);
-    if head.kind == Kind::String {
+    if matches!(head.kind, Kind::String | Kind::Json) {
         let expire = head.expires_at_ms.map_or(Expire::Clear, Expire::At);
         return reader.items(&mut |item| match item {
+            Item::Element(text) if head.kind == Kind::Json => {
+                Ok(txn.set_document(head.name, &rdb::document::compact(text)?, expire)?)
+            }
             Item::Element(value) => Ok(txn.set_string(head.name, value, expire)?),
             _ => Err(rdb::Error::Malformed),
         });

@@ -41,6 +41,7 @@ impl Digest {
             Item::Element(element) => match kind {
                 Kind::List => self.hash("list", &[&self.items.to_le_bytes(), element]),
                 Kind::Set => self.hash("set", &[element]),
+                Kind::Json => self.hash("document", &[element]),
                 _ => match hyperloglog::registers(element) {
                     Some(registers) => self.hash("hyperloglog", &[&registers]),
                     None => self.hash("string", &[element]),
@@ -119,6 +120,9 @@ fn visit_stored(
     match kind {
         Kind::String => view
             .string(key, |value| visit(Item::Element(value)))
+            .map(drop),
+        Kind::Json => view
+            .document(key, |text| visit(Item::Element(text)))
             .map(drop),
         Kind::List => view
             .collection(key, kind)?

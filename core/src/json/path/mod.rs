@@ -1,0 +1,112 @@
+//! Paths into a document: JSONPath as Redis understands it, and the legacy form without `$`.
+
+mod evaluate;
+mod parser;
+mod pattern;
+mod syntax;
+#[cfg(test)]
+mod tests;
+
+pub(crate) use self::evaluate::Evaluator;
+pub(crate) use self::syntax::PathError;
+use self::syntax::{Selector, Step};
+use super::Value;
+
+/// A parsed path.
+#[derive(Debug, Clone)]
+pub(crate) struct Path {
+    steps: Vec<Step>,
+    is_legacy: bool,
+}
+
+/// The end of a path that names one child, which may not exist yet.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum LastStep<'a> {
+    Member(&'a str),
+    Element,
+}
+
+impl Path {
+    /// Parses either kind of path.
+    pub(crate) fn parse(text: &[u8]) -> Result<Path, PathError> {
+        let is_legacy = Path::is_legacy_text(text);
+        let steps = match text {
+            b"$" | b"." => Vec::new(),
+            _ => parser::parse(text, is_legacy)?,
+        };
+        Ok(Path { steps, is_legacy })
+    }
+
+    /// Whether `text` is a legacy path, if it is a path at all. `$a` names the member `$a`.
+    pub(crate) fn is_legacy_text(text: &[u8]) -> bool {
+        !matches!(text, [b'$'] | [b'$', b'.' | b'[', ..])
+    }
+
+    /// Commands reply with one value for a legacy path, and with all matches otherwise.
+    pub(crate) fn is_legacy(&self) -> bool {
+        self.is_legacy
+    }
+
+    pub(crate) fn is_root(&self) -> bool {
+        self.steps.is_empty()
+    }
+
+    /// All matches, for either kind of path. Fails if they take too much work or are too many.
+    pub(crate) fn select<'a>(&self, root: &'a Value) -> Result<Vec<&'a Value>, PathError> {
+        self.select_with(root, &mut Evaluator::default())
+    }
+
+    /// As [`Self::select`], within the work that `evaluator` has left.
+    pub(crate) fn select_with<'a>(
+        &self,
+        root: &'a Value,
+        evaluator: &mut Evaluator,
+    ) -> Result<Vec<&'a Value>, PathError> {
+        evaluator.select(&self.steps, root, root)
+    }
+
+    pub(crate) fn last_step(&self) -> Option<LastStep<'_>> {
+        let step = self.steps.last().filter(|step| !step.descends)?;
+        match &step.selectors[..] {
+            [Selector::Name(name)] => Some(LastStep::Member(name)),
+            [Selector::Index(_)] => Some(LastStep::Element),
+            _ => None,
+        }
+    }
+
+    /// The matches of the path without its last step.
+    pub(crate) fn select_parents<'a>(
+        &self,
+        root: &'a Value,
+        evaluator: &mut Evaluator,
+    ) -> Result<Vec<&'a Value>, PathError> {
+        let steps = &self.steps[..self.steps.len().saturating_sub(1)];
+        evaluator.select(steps, root, root)
+    }
+}
+
+/// The body of a fuzz target. The input is a path, and optionally a newline and a document.
+///
+/// # Panics
+///
+/// If the document's two compact forms differ, or a removal leaves no valid document.
+pub fn fuzz_paths(input: &[u8]) {
+    const SAMPLE: &[u8] = br#"{"a":[1,2.5,"x",{"a":null,"b":[true]}],"b":{"a":"y","c":{}}}"#;
+    let mut parts = input.splitn(2, |byte| *byte == b'\n');
+    let path = Path::parse(parts.next().unwrap_or_default());
+    let text = parts.next().unwrap_or(SAMPLE);
+    let document = super::parse(text).ok();
+    assert_eq!(
+        super::compact(text).ok(),
+        document.as_ref().map(Value::to_text)
+    );
+    if let (Ok(path), Some(mut document)) = (path, document)
+        && let Ok(selected) = path.select(&document)
+    {
+        let targets = super::Targets::new(&selected);
+        let removed = targets.remove(&mut document);
+        assert!(removed <= targets.len());
+        assert_eq!(removed == 0, targets.len() == 0 || path.is_root());
+        assert_eq!(super::parse(&document.to_text()).ok(), Some(document));
+    }
+}

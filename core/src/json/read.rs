@@ -1,0 +1,309 @@
+//! Reads JSON text, into a tree or straight into compact text.
+
+use std::fmt;
+use std::ops::Range;
+
+use serde::de::{self, DeserializeSeed, MapAccess, SeqAccess, Visitor};
+use smallvec::SmallVec;
+
+use super::write::{put_bool, put_float, put_integer, put_string};
+use super::{DEPTH_MAX, Excess, TEXT_BYTES_MAX, VALUES_MAX, Value};
+
+/// Why a text is not a document. Syntax errors have a line and a column, as in Redis.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum ParseError {
+    #[error(transparent)]
+    Syntax(#[from] serde_json::Error),
+    #[error(transparent)]
+    Excess(#[from] Excess),
+}
+
+/// Up to this many names are compared in pairs, and more are sorted.
+const FEW_NAMES: usize = 16;
+
+/// Parses a document. Of members with one name, the first keeps its place and gets the last value.
+pub(crate) fn parse(text: &[u8]) -> Result<Value, ParseError> {
+    read(text, &mut Tree(Shape::default()))
+}
+
+/// Equal to [`parse`] and [`Value::to_text`], but builds no tree unless a name is repeated.
+pub(crate) fn compact(text: &[u8]) -> Result<Vec<u8>, ParseError> {
+    let mut compactor = Compactor {
+        shape: Shape::default(),
+        text: Vec::with_capacity(text.len().min(TEXT_BYTES_MAX)),
+        names: SmallVec::new(),
+        repeats_name: false,
+    };
+    read(text, &mut compactor)?;
+    let compact = if compactor.repeats_name {
+        parse(text)?.to_text()
+    } else {
+        compactor.text
+    };
+    if compact.len() > TEXT_BYTES_MAX {
+        return Err(Excess::Bytes.into());
+    }
+    Ok(compact)
+}
+
+fn read<'t, S: DeserializeSeed<'t>>(text: &'t [u8], seed: S) -> Result<S::Value, ParseError> {
+    fn whole<'t, S: DeserializeSeed<'t>>(
+        mut input: serde_json::Deserializer<impl serde_json::de::Read<'t>>,
+        seed: S,
+    ) -> Result<S::Value, ParseError> {
+        // Its own limit is one level short of Redis's. `Shape` counts instead.
+        input.disable_recursion_limit();
+        let value = seed.deserialize(&mut input)?;
+        input.end()?;
+        Ok(value)
+    }
+    if text.len() > TEXT_BYTES_MAX {
+        return Err(Excess::Bytes.into());
+    }
+    // One check of the whole text is faster than one for each string.
+    match std::str::from_utf8(text) {
+        Ok(text) => whole(serde_json::Deserializer::from_str(text), seed),
+        Err(_) => whole(serde_json::Deserializer::from_slice(text), seed),
+    }
+}
+
+/// Enforces the limits while a text is read.
+#[derive(Default)]
+struct Shape {
+    depth: usize,
+    values: usize,
+}
+
+impl Shape {
+    fn count<E: de::Error>(&mut self) -> Result<(), E> {
+        self.values += 1;
+        if self.values > VALUES_MAX {
+            return Err(E::custom(Excess::Values));
+        }
+        Ok(())
+    }
+
+    fn enter<E: de::Error>(&mut self) -> Result<(), E> {
+        self.depth += 1;
+        if self.depth > DEPTH_MAX {
+            return Err(E::custom(Excess::Depth));
+        }
+        Ok(())
+    }
+
+    fn leave(&mut self) {
+        self.depth -= 1;
+    }
+}
+
+struct Tree(Shape);
+
+impl<'t> DeserializeSeed<'t> for &mut Tree {
+    type Value = Value;
+
+    fn deserialize<D: de::Deserializer<'t>>(self, input: D) -> Result<Value, D::Error> {
+        self.0.count()?;
+        input.deserialize_any(self)
+    }
+}
+
+impl<'t> Visitor<'t> for &mut Tree {
+    type Value = Value;
+
+    fn expecting(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        out.write_str("a JSON value")
+    }
+
+    fn visit_unit<E>(self) -> Result<Value, E> {
+        Ok(Value::Null)
+    }
+
+    fn visit_bool<E>(self, truth: bool) -> Result<Value, E> {
+        Ok(Value::Bool(truth))
+    }
+
+    fn visit_i64<E>(self, number: i64) -> Result<Value, E> {
+        Ok(Value::Int(number))
+    }
+
+    fn visit_u64<E>(self, number: u64) -> Result<Value, E> {
+        Ok(number.try_into().map_or(Value::UInt(number), Value::Int))
+    }
+
+    fn visit_f64<E>(self, number: f64) -> Result<Value, E> {
+        Ok(Value::Float(number))
+    }
+
+    fn visit_str<E>(self, string: &str) -> Result<Value, E> {
+        Ok(Value::String(string.to_owned()))
+    }
+
+    fn visit_seq<A: SeqAccess<'t>>(self, mut input: A) -> Result<Value, A::Error> {
+        self.0.enter()?;
+        let mut elements = Vec::new();
+        while let Some(element) = input.next_element_seed(&mut *self)? {
+            push_tightly(&mut elements, element);
+        }
+        self.0.leave();
+        Ok(Value::Array(elements))
+    }
+
+    fn visit_map<A: MapAccess<'t>>(self, mut input: A) -> Result<Value, A::Error> {
+        self.0.enter()?;
+        let mut members = Vec::new();
+        while let Some(name) = input.next_key::<String>()? {
+            push_tightly(&mut members, (name, input.next_value_seed(&mut *self)?));
+        }
+        self.0.leave();
+        if has_repeats(&members, |(name, _)| name.as_bytes()) {
+            merge_repeats(&mut members);
+        }
+        Ok(Value::Object(members))
+    }
+}
+
+/// A vector starts with room for four, which would quadruple a document of nested single values.
+fn push_tightly<T>(items: &mut Vec<T>, item: T) {
+    if items.is_empty() {
+        items.reserve_exact(1);
+    }
+    items.push(item);
+}
+
+fn has_repeats<'a, T>(items: &'a [T], name: impl Fn(&'a T) -> &'a [u8]) -> bool {
+    if items.len() <= FEW_NAMES {
+        let repeats = |at: usize| items[..at].iter().any(|old| name(old) == name(&items[at]));
+        return (1..items.len()).any(repeats);
+    }
+    let mut names: Vec<&[u8]> = items.iter().map(name).collect();
+    names.sort_unstable_by_key(|name| (name.len(), *name));
+    names.windows(2).any(|pair| pair[0] == pair[1])
+}
+
+fn merge_repeats(members: &mut Vec<(String, Value)>) {
+    let mut order: Vec<usize> = (0..members.len()).collect();
+    order.sort_by_key(|at| &members[*at].0);
+    let mut is_kept = vec![true; members.len()];
+    let mut first = order[0];
+    for &at in &order[1..] {
+        if members[at].0 == members[first].0 {
+            members.swap(first, at);
+            is_kept[at] = false;
+        } else {
+            first = at;
+        }
+    }
+    let mut is_kept = is_kept.into_iter();
+    members.retain(|_| is_kept.next() == Some(true));
+}
+
+struct Compactor {
+    shape: Shape,
+    text: Vec<u8>,
+    /// Where the names of the open objects are in `text`.
+    names: SmallVec<[Range<usize>; 32]>,
+    repeats_name: bool,
+}
+
+impl Compactor {
+    /// Ends an array or object, in place of the comma after its last item.
+    fn close(&mut self, bracket: u8) {
+        self.text.pop_if(|last| *last == b',');
+        self.text.push(bracket);
+        self.shape.leave();
+    }
+}
+
+impl<'t> DeserializeSeed<'t> for &mut Compactor {
+    type Value = ();
+
+    fn deserialize<D: de::Deserializer<'t>>(self, input: D) -> Result<(), D::Error> {
+        self.shape.count()?;
+        input.deserialize_any(self)
+    }
+}
+
+/// Copies a member's name, which does not count as a value.
+struct Name<'c>(&'c mut Compactor);
+
+impl<'t> DeserializeSeed<'t> for Name<'_> {
+    type Value = ();
+
+    fn deserialize<D: de::Deserializer<'t>>(self, input: D) -> Result<(), D::Error> {
+        let start = self.0.text.len();
+        input.deserialize_str(&mut *self.0)?;
+        self.0.names.push(start..self.0.text.len());
+        Ok(())
+    }
+}
+
+impl<'t> Visitor<'t> for &mut Compactor {
+    type Value = ();
+
+    fn expecting(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        out.write_str("a JSON value")
+    }
+
+    fn visit_unit<E>(self) -> Result<(), E> {
+        self.text.extend_from_slice(b"null");
+        Ok(())
+    }
+
+    fn visit_bool<E>(self, truth: bool) -> Result<(), E> {
+        put_bool(&mut self.text, truth);
+        Ok(())
+    }
+
+    fn visit_i64<E>(self, number: i64) -> Result<(), E> {
+        put_integer(&mut self.text, number);
+        Ok(())
+    }
+
+    fn visit_u64<E>(self, number: u64) -> Result<(), E> {
+        put_integer(&mut self.text, number);
+        Ok(())
+    }
+
+    fn visit_f64<E>(self, number: f64) -> Result<(), E> {
+        put_float(&mut self.text, number);
+        Ok(())
+    }
+
+    /// A string is borrowed only if it had no escapes, and then it needs none.
+    fn visit_borrowed_str<E>(self, string: &'t str) -> Result<(), E> {
+        self.text.push(b'"');
+        self.text.extend_from_slice(string.as_bytes());
+        self.text.push(b'"');
+        Ok(())
+    }
+
+    fn visit_str<E>(self, string: &str) -> Result<(), E> {
+        put_string(&mut self.text, string);
+        Ok(())
+    }
+
+    fn visit_seq<A: SeqAccess<'t>>(self, mut input: A) -> Result<(), A::Error> {
+        self.shape.enter()?;
+        self.text.push(b'[');
+        while input.next_element_seed(&mut *self)?.is_some() {
+            self.text.push(b',');
+        }
+        self.close(b']');
+        Ok(())
+    }
+
+    fn visit_map<A: MapAccess<'t>>(self, mut input: A) -> Result<(), A::Error> {
+        self.shape.enter()?;
+        self.text.push(b'{');
+        let first = self.names.len();
+        while input.next_key_seed(Name(&mut *self))?.is_some() {
+            self.text.push(b':');
+            input.next_value_seed(&mut *self)?;
+            self.text.push(b',');
+        }
+        self.repeats_name |= has_repeats(&self.names[first..], |name| &self.text[name.clone()]);
+        self.names.truncate(first);
+        self.close(b'}');
+        Ok(())
+    }
+}
