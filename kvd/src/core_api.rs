@@ -9,6 +9,8 @@ pub mod command {
         lookup, panic_is_contained, reference, run_get, run_read, run_write,
         session_effect as session, too_long, validate, validate_queued,
     };
+    #[doc(hidden)]
+    pub use kvd_core::json::fuzz_paths as fuzz_json_paths;
 
     /// What a command asks the connection or the node to do.
     pub mod effect {

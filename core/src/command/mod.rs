@@ -39,9 +39,12 @@ pub use self::data::key::database::selected;
 pub use self::replicated::ingest::fuzz_rdb;
 pub use self::replicated::once::{Attempt, REPLY_BYTES_MAX as ONCE_REPLY_BYTES_MAX, unwrapped};
 pub use self::reply::bounded_array::too_long;
-pub use self::reply::range_reply::{ReplySink, run_range, run_streamed, stream_reply};
+pub use self::reply::range_reply::{
+    INLINE_RANGE_BYTES_MAX, ReplySink, run_range, run_streamed, stream_reply,
+};
 pub use self::session::client::ExtraFilters;
 pub use self::session::effect::Effect;
+pub use self::session::module::{module_lines, module_list};
 pub use self::session::server::time_reply;
 pub use self::table::behaviour::Role;
 pub use self::table::columns::has_block_option;
@@ -281,6 +284,8 @@ pub enum Action {
     BackgroundSave,
     Sentinel(session::sentinel::Request),
     MemoryStats,
+    /// MODULE LIST.
+    Modules,
     /// LOLWUT.
     Art,
     NoEvict(bool),

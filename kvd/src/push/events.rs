@@ -11,7 +11,7 @@ use kvd_core::pubsub::Message;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Events(u16);
 
-/// All letters in display order. `e` and `d` never fire: kvd has no eviction and no modules.
+/// All letters in display order. `e` never fires: kvd has no eviction. `d` is for modules' types.
 const LETTERS: &str = "g$lshzxetdnKEm";
 
 /// The alias `A`: the classes before `n`.
@@ -42,6 +42,7 @@ fn class(name: &str) -> u8 {
         b"keymiss" => b'm',
         b"rpush" | b"rpop" | b"sortstore" => b'l',
         b"georadiusstore" | b"geosearchstore" => b'z',
+        _ if name.starts_with("json.") => b'd',
         [b'x', ..] => b't',
         // Like commands, the other events of a type start with its letter.
         [letter @ (b'l' | b's' | b'h' | b'z'), ..] => *letter,

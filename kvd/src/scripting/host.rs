@@ -78,7 +78,7 @@ impl Execution<'_, '_> {
             Kind::Session(_) => self.session(spec, args)?,
         };
         Ok(match protocol {
-            Protocol::Resp2 => spec.in_resp2(reply),
+            Protocol::Resp2 => spec.in_resp2(args, reply),
             Protocol::Resp3 => reply,
         })
     }

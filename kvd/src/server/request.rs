@@ -108,9 +108,9 @@ impl Request {
     pub(super) fn shaped(&self, reply: Reply, protocol: Protocol) -> Reply {
         match (protocol, &reply) {
             (Protocol::Resp2, Reply::Array(_) | Reply::Map(_)) => {
-                command::unwrapped(self.spec, &self.args.slices())
-                    .0
-                    .in_resp2(reply)
+                let args = self.args.slices();
+                let (spec, args) = command::unwrapped(self.spec, &args);
+                spec.in_resp2(args, reply)
             }
             _ => reply,
         }

@@ -97,7 +97,7 @@ fn bad_input_is_located_and_leaves_the_target_as_it_was() {
     );
     let mut flipped = good.clone();
     flipped[100] ^= 1;
-    let module = b"\x07\x03doc\x81\x45\xe2\x52\x38\xdf\x91\x2c\x03\x05\x02{}\x00";
+    let module = b"\x07\x03doc\x81\x4d\xe2\x52\x38\xdf\x91\x2c\x03\x05\x02{}\x00";
     let (long_value, long_key) = (
         string("big", &"v".repeat(3000)),
         string(&"k".repeat(3000), ""),
@@ -117,7 +117,7 @@ fn bad_input_is_located_and_leaves_the_target_as_it_was() {
         (Vec::new(), "not an RDB file"),
         (
             rdb(&[module]),
-            "key \"doc\" in database 0: the module type ReJSON-RL",
+            "key \"doc\" in database 0: the module type TeJSON-RL",
         ),
         (
             rdb(&[b"\x63\x01\x1b"]),
@@ -449,12 +449,12 @@ fn a_stream_that_breaks_anywhere_is_applied_exactly_once() {
     let importer = Importer::start(node, &[&url]);
     let _link = answer(
         &resume,
-        &[b"+CONTINUE\r\n", &request(&["JSON.SET", "doc", ".", "1"])],
+        &[b"+CONTINUE\r\n", &request(&["TS.ADD", "doc", ".", "1"])],
     );
     assert!(
         importer
             .ends(78)
-            .contains("\"JSON.SET\" \"doc\" in database 2")
+            .contains("\"TS.ADD\" \"doc\" in database 2")
     );
 
     let importer = Importer::start(node, &[&url, "--cutover"]);

@@ -15,7 +15,7 @@ use crate::dialogue::Dialogue as _;
 
 const SKIP: &str = "--skip-incompatible";
 const BASE: &str = "my app.aof.2.base.rdb";
-const MODULE: &[u8] = b"\x07\x03doc\x81\x45\xe2\x52\x38\xdf\x91\x2c\x03\x05\x02{}\x00";
+const MODULE: &[u8] = b"\x07\x03doc\x81\x4d\xe2\x52\x38\xdf\x91\x2c\x03\x05\x02{}\x00";
 
 /// Commands, separated by `; `, as Redis logs them.
 fn aof(lines: &str) -> Vec<u8> {
@@ -282,10 +282,10 @@ fn what_does_not_fit_is_skipped_whole_and_listed() {
     // In an AOF, a key counts as it is at the end.
     let changes = format!(
         "RENAME big {long}; RENAME {long} big; SET big 1; RENAME doc moved; SETRANGE a 3000 x; \
-         JSON.SET json . 1"
+         TS.ADD series 1 1"
     );
     let path = write(temp.path(), "backup", &[file, aof(&changes)].concat());
-    let listed = ["\"moved\"", "key \"a\"", "key \"json\"", "no differences"];
+    let listed = ["\"moved\"", "key \"a\"", "key \"series\"", "no differences"];
     expect(
         &node,
         &[&path],

@@ -6,6 +6,7 @@ pub(crate) mod backups;
 pub(crate) mod bucket;
 pub(crate) mod bucket_client;
 pub(crate) mod containers;
+pub(crate) mod documents;
 pub(crate) mod drills;
 pub(crate) mod export;
 pub(crate) mod http;

@@ -11,7 +11,7 @@ use crate::operations::settings::{Process, kvd_in, log};
 
 const USERS: &str = "\u{feff}user default off\r\n\r\n# The hash is that of x.\r\n\
     user app on sanitize-payload #2d711642b726b04401627ca9fbac32f5c8530fb1903cc4db02258717921a4881 \
-    ~app:* alldbs +get +json.get (~log:* alldbs +set)\r\n\
+    ~app:* alldbs +get +ts.get (~log:* alldbs +set)\r\n\
     user admin on >root ~* &* +@all -@search\r\n";
 
 #[track_caller]
@@ -34,7 +34,7 @@ fn configured_users_are_created_once() {
     });
     assert_users(first.unwrap());
     until("the dropped rule is logged", || {
-        log(dir).contains("+json.get")
+        log(dir).contains("+ts.get")
     });
     node.client()
         .asks("AUTH admin root; ACL DELUSER app", "OK; 1");
@@ -106,7 +106,7 @@ fn an_import_changes_its_own_user_last_and_nothing_after_an_error() {
     done(&[&import[..], &["--dry-run"]].concat());
     node.client()
         .asks("ACL USERS; ACL SETUSER app allkeys +@all", "[default]; OK");
-    assert!(done(&import).contains("+json.get"));
+    assert!(done(&import).contains("+ts.get"));
     assert_users(node.client());
 }
 

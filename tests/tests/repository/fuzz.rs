@@ -10,6 +10,7 @@ use rand::rngs::StdRng;
 use rand::{Rng as _, SeedableRng as _};
 
 const TARGETS: &[(&str, fn(&[u8]))] = &[
+    ("json_paths", kvd::command::fuzz_json_paths),
     ("log_entries", kvd::raft::entry::fuzz_entries),
     ("log_files", kvd::raft::log::fuzz_log),
     ("peer_frames", kvd::raft::transport::fuzz_frames),

@@ -5,6 +5,7 @@ pub mod blocking;
 pub(super) mod geo;
 pub(super) mod hash;
 pub(super) mod hyperloglog;
+pub(super) mod json;
 pub(super) mod key;
 pub(super) mod list;
 pub mod random;

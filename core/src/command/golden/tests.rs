@@ -33,6 +33,7 @@ fn prepared(args: &[&[u8]]) -> Result<&'static Spec, Reply> {
         Some(Action::Sentinel(request)) => Err(Reply::simple(format!("sentinel {request:?}"))),
         Some(Action::ConfigureSync(_) | Action::NoEvict(_) | Action::NoTouch(_)) => Err(Reply::Ok),
         Some(Action::Art) => Err(command::session::server::art(crate::level::Redis::NEWEST)),
+        Some(Action::Modules) => Err(command::module_list(crate::level::FEATURE_LEVEL)),
         Some(Action::Sync) => Err(command::session::sync::refusal()),
         Some(action @ (Action::WaitAof { .. } | Action::Kill(..))) => {
             Err(Reply::simple(format!("{action:?}")))

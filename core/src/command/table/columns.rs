@@ -7,6 +7,7 @@ use super::behaviour::Behaviour;
 use super::key_flags::KeyAccess;
 use crate::command::args::is_word;
 use crate::command::data::blocking::Form;
+use crate::command::data::json::scalar::numbers_as_text;
 use crate::command::reply::range_reply::Streamed;
 use crate::command::{Flags, Group, Spec};
 use crate::level::DATA_TYPES_LEVEL;
@@ -191,10 +192,14 @@ pub(crate) enum Shape {
     MapAsPairs,
     /// Doubles have 17 decimal places, as for GEOPOS.
     Coordinates,
+    /// An array of one part is that part, as for JSON.TYPE.
+    Unwrapped,
+    /// An array of numbers is JSON text, as for JSON.NUMINCRBY.
+    JsonNumbers,
 }
 
 impl Shape {
-    fn in_resp2(self, reply: Reply) -> Reply {
+    fn in_resp2(self, args: &[&[u8]], reply: Reply) -> Reply {
         match (self, reply) {
             (Shape::FlatPairs, Reply::Array(pairs))
                 if matches!(pairs.first(), Some(Reply::Array(_))) =>
@@ -211,14 +216,21 @@ impl Shape {
                     .map(|(key, value)| Reply::Array(vec![key, value]))
                     .collect(),
             ),
-            (Shape::Coordinates, Reply::Array(parts)) => {
-                Reply::Array(parts.into_iter().map(|part| self.in_resp2(part)).collect())
-            }
+            (Shape::Coordinates, Reply::Array(parts)) => Reply::Array(
+                parts
+                    .into_iter()
+                    .map(|part| self.in_resp2(args, part))
+                    .collect(),
+            ),
             (Shape::Coordinates, Reply::Double(degrees)) => Reply::bulk_from(
                 format!("{degrees:.17}")
                     .trim_end_matches('0')
                     .trim_end_matches('.'),
             ),
+            (Shape::Unwrapped, Reply::Array(mut parts)) if parts.len() == 1 => parts.remove(0),
+            (Shape::JsonNumbers, Reply::Array(results)) if args.len() > 2 => {
+                numbers_as_text(args[2], &results)
+            }
             (_, reply) => reply,
         }
     }
@@ -291,7 +303,7 @@ impl Spec {
 
     /// Converts the reply of this row's function for a RESP2 client.
     #[doc(hidden)]
-    pub fn in_resp2(&self, reply: Reply) -> Reply {
-        self.flags.traits.shape.in_resp2(reply)
+    pub fn in_resp2(&self, args: &[&[u8]], reply: Reply) -> Reply {
+        self.flags.traits.shape.in_resp2(args, reply)
     }
 }

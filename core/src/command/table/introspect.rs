@@ -4,6 +4,7 @@ use crate::command::args::{error, is_word, syntax_error};
 use crate::command::replicated::acl::Categories;
 use crate::command::session::Answer;
 use crate::command::session::effect::ok;
+use crate::command::session::module::is_of_module;
 use crate::command::table::columns::MovableKeys;
 use crate::command::table::flag_sets::ALWAYS;
 use crate::command::table::{TABLE, all, container, find_subcommand, syntax};
@@ -306,7 +307,7 @@ fn list(args: &[&[u8]], names: &Renames) -> Answer {
                 let wanted = Categories::find(what);
                 listed(&|spec| wanted.is_some_and(|wanted| Categories::of(spec).has(wanted)))
             } else if is_word(by, "MODULE") {
-                ok(Reply::Array(Vec::new()))
+                listed(&|spec| is_of_module(spec, what))
             } else {
                 Err(syntax_error())
             }

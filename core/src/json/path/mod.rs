@@ -51,6 +51,13 @@ impl Path {
         self.steps.is_empty()
     }
 
+    /// Whether each step names one child, so that its work is at most the document's size.
+    pub(crate) fn is_direct(&self) -> bool {
+        self.steps.iter().all(|step| {
+            !step.descends && matches!(step.selectors[..], [Selector::Name(_) | Selector::Index(_)])
+        })
+    }
+
     /// All matches, for either kind of path. Fails if they take too much work or are too many.
     pub(crate) fn select<'a>(&self, root: &'a Value) -> Result<Vec<&'a Value>, PathError> {
         self.select_with(root, &mut Evaluator::default())

@@ -16,9 +16,6 @@ use crate::server::proposed::BatchError;
 use crate::server::replies::{BATCH_BYTES_MAX, OWN_BYTES};
 use crate::server::request::Request;
 
-/// A range read with a longer reply starts again on a worker.
-const INLINE_RANGE_BYTES_MAX: usize = 128 << 10;
-
 /// The part of a batch that has been answered.
 pub(super) struct Answered {
     pub(super) requests: usize,
@@ -185,7 +182,7 @@ impl<S: Host> Connection<S> {
         };
         if spec.is_streamed() {
             if spec.is_range_read() {
-                call.room = INLINE_RANGE_BYTES_MAX;
+                call.room = command::INLINE_RANGE_BYTES_MAX;
             }
             call.room = call.room.min(room);
             let is_written = command::run_range(spec, &call, view, protocol, out)?;

@@ -54,6 +54,7 @@ impl<S: Host> Session<S> {
             }
             Action::Status => host.administer(Admin::ClusterStatus).await,
             Action::MemoryStats => self.shared.memory_stats().await,
+            Action::Modules => kvd_core::command::module_list(host.feature_level()),
             Action::Art => art(self.shared.reported_redis()),
             Action::NoEvict(on) => {
                 self.entry.info().no_evict = on;

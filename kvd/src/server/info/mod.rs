@@ -69,6 +69,10 @@ impl<'a, S: Host> Info<'a, S> {
                 info.fields(cluster::replication(&info.status))
             }),
             ("CPU", Self::cpu),
+            ("Modules", |info| {
+                let lines = kvd_core::command::module_lines(info.shared.host.feature_level());
+                info.fields(lines.map(|line| ("module", line)))
+            }),
             ("Commandstats", |info| {
                 info.shared.metrics.command_lines(&mut info.out)
             }),

@@ -102,12 +102,8 @@ fn database_rules_pass_only_if_they_allow_all_and_are_never_logged() {
 
 #[test]
 fn a_declaration_loses_only_rules_for_foreign_commands() {
-    let user = declared(
-        "on ~* -vadd -@json +json.get +get (~a +ft.search +set)",
-        false,
-    )
-    .unwrap();
-    assert!(user.warning().unwrap().ends_with("+ft.search +json.get"));
+    let user = declared("on ~* -vadd -@bloom +ts.get +get (~a +bf.add +set)", false).unwrap();
+    assert!(user.warning().unwrap().ends_with("+bf.add +ts.get"));
     assert!(user.rules().contains(&b"-vadd".to_vec()));
     assert_eq!(
         dry_run(b"u", &user.user, &words("SET a 1"), Redis::NEWEST),

@@ -111,7 +111,7 @@ fn a_failing_command_undoes_its_step() {
     let mut client = importing();
     for line in [
         "LPUSH k x",
-        "JSON.SET k . 1",
+        "TS.ADD k 1 1",
         "IMPORT ABORT",
         "SHUTDOWN",
         "EVAL return 0",
@@ -153,4 +153,20 @@ fn the_position_of_many_shards_needs_level_7() {
     assert!(client.run(&step).is_error());
     client.level = REDIS_8_LEVEL;
     assert_eq!(client.run(&step), Reply::Ok);
+}
+
+#[test]
+fn documents_are_imported_from_their_level_on() {
+    let document = elements(Kind::Json, false, "[1e0]");
+    assert!(send(&mut importing(), "IMPORT LOAD t 2", &document).is_error());
+    let mut client = TestClient::at_level(crate::level::DOCUMENTS_LEVEL);
+    client.run("IMPORT BEGIN t 1 test REPLACE");
+    client.run("IMPORT STAGE t 1");
+    send(&mut client, "IMPORT LOAD t 2", &document);
+    send(
+        &mut client,
+        "IMPORT PUBLISH t 3 p",
+        &commands(0, &["JSON.ARRAPPEND k $ 2"]),
+    );
+    assert_eq!(client.run("JSON.GET k"), Reply::bulk("[1.0,2]"));
 }

@@ -22,6 +22,9 @@ use crate::keyspace::View;
 use crate::resp::{OutputBuffer, Protocol, Reply};
 use crate::storage;
 
+/// The room of a range read on an I/O thread. With a longer reply it starts again on a worker.
+pub const INLINE_RANGE_BYTES_MAX: usize = 128 << 10;
+
 pub(crate) type StreamFn = fn(&Call<'_>, &View<'_>, &mut RangeReply<'_>) -> Written;
 
 /// The column of a streamed read.

@@ -34,6 +34,10 @@ const READS: &[&str] = &[
     "GETRANGE flat 5 2",
     "SUBSTR flat 1 -2",
     "MGET flat list chunked absent empty flat",
+    "JSON.GET document",
+    "JSON.GET document $",
+    "JSON.GET document INDENT _ $.a[0] b",
+    "JSON.MGET document list absent document $",
     "KEYS *",
     "KEYS none",
     "SCAN 0 COUNT 2",
@@ -84,6 +88,7 @@ fn collections(len: usize) -> TestClient {
         client.run_args(&[b"SET", b"empty", b""]);
         client.run(&format!("SETRANGE chunked {} end", len * 4000));
         client.run("SETRANGE chunked 2000 start");
+        client.run(r#"JSON.SET document $ {"a":[1],"b":null}"#);
         client.run("XADD queue 1-1 f v");
         client.run("XADD queue 2-1 f v");
         client.run("XREADGROUP GROUP group consumer STREAMS queue >");
@@ -147,7 +152,7 @@ fn compare(client: &mut TestClient, line: &str, room: usize) -> Reply {
         let tree = run_read(spec, &call, &txn.view()).unwrap();
         for protocol in [Protocol::Resp2, Protocol::Resp3] {
             let shaped = match protocol {
-                Protocol::Resp2 => spec.in_resp2(tree.clone()),
+                Protocol::Resp2 => spec.in_resp2(&args, tree.clone()),
                 Protocol::Resp3 => tree.clone(),
             };
             let mut expected = OutputBuffer::new();

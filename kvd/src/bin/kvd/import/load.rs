@@ -89,7 +89,7 @@ impl Sink for Loader<'_> {
         // Where the key starts in the batch, until a part of it is sent.
         let mut start = Some((batch.records.bytes.len(), batch.weight));
         let mut found = None;
-        let outcome = value.read(|kind, item| {
+        let outcome = value.at_level(level).read(|kind, item| {
             if item.level() > level {
                 return Ok(());
             }

@@ -67,9 +67,15 @@ pub(in crate::import) fn read_rdb(
                 facts.stream_db = number::parse_int(&value).unwrap_or(0).max(0) as u64;
             }
             Ok(Record::Field(name, _)) => facts.is_sharded |= CLUSTER_FIELDS.contains(&&name[..]),
-            Ok(Record::ModuleData(module)) => sink.note(format!(
-                "the global data of the module type {module} is left out"
-            )),
+            Ok(Record::ModuleData(module)) => match module.as_str() {
+                // It holds nothing that documents need.
+                "ReJSON-RL" => {}
+                "ft_index0" | "scdtype00" => sink
+                    .note("search indexes are left out; create them again with FT.CREATE".into()),
+                _ => sink.note(format!(
+                    "the global data of the module type {module} is left out"
+                )),
+            },
             Ok(Record::End { has_checksum }) => {
                 if !has_checksum {
                     sink.note(

@@ -378,7 +378,8 @@ mod tests {
             ("16: SET a 1; 16: FLUSHDB; SWAPDB 0 1", "SWAPDB 0 1", "1:s"),
             ("16: SET a 1; SWAPDB 0 16", "FLUSHDB", "0:a 16:s"),
             ("16: FLUSHALL; INCR s", "FLUSHALL; INCR s", ""),
-            ("JSON.SET a . 1; FT.CREATE b", "DEL a", "0:a 0:s"),
+            ("TS.ADD a 1 1; FT.SUGADD b", "DEL a", "0:a 0:s"),
+            ("JSON.SET a . 1; JSON.DEL s .b", "JSON.SET a . 1", "0:s"),
         ] {
             let mut skipped = Skipped::default();
             skipped.insert(0, b"s", String::new());
