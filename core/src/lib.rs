@@ -24,5 +24,6 @@ pub mod pubsub;
 pub mod rdb;
 pub mod resp;
 mod result_limit;
+pub mod search;
 pub mod shards;
 pub mod storage;

@@ -11,6 +11,8 @@ pub mod command {
     };
     #[doc(hidden)]
     pub use kvd_core::json::fuzz_paths as fuzz_json_paths;
+    #[doc(hidden)]
+    pub use kvd_core::search::fuzz_queries;
 
     /// What a command asks the connection or the node to do.
     pub mod effect {

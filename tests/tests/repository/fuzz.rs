@@ -24,6 +24,7 @@ const TARGETS: &[(&str, fn(&[u8]))] = &[
     ("script_msgpack", kvd::scripting::fuzz_msgpack),
     ("script_patterns", kvd::scripting::fuzz_patterns),
     ("script_structs", kvd::scripting::fuzz_structs),
+    ("search_queries", kvd::command::fuzz_queries),
     ("snapshots", kvd::keyspace::stream::fuzz_stream),
 ];
 
