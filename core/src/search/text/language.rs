@@ -9,7 +9,8 @@ const STEMMED_BYTES_MAX: usize = 128;
 
 const ENGLISH: Language = Language("english", Algorithm::English);
 
-const LANGUAGES: [Language; 18] = [
+/// Greek is left out: its stemmer panics on some words, such as `ισαισεσ`.
+const LANGUAGES: [Language; 17] = [
     Language("arabic", Algorithm::Arabic),
     Language("danish", Algorithm::Danish),
     Language("dutch", Algorithm::Dutch),
@@ -17,7 +18,6 @@ const LANGUAGES: [Language; 18] = [
     Language("finnish", Algorithm::Finnish),
     Language("french", Algorithm::French),
     Language("german", Algorithm::German),
-    Language("greek", Algorithm::Greek),
     Language("hungarian", Algorithm::Hungarian),
     Language("italian", Algorithm::Italian),
     Language("norwegian", Algorithm::Norwegian),
@@ -87,6 +87,7 @@ mod tests {
             assert_eq!(language.stem(word.as_bytes()), stem.as_bytes(), "{word}");
         }
         assert_eq!(Language::find(b"chinese"), None);
+        assert_eq!(Language::find(b"greek"), None);
     }
 
     #[test]
@@ -103,7 +104,6 @@ mod tests {
         for language in LANGUAGES {
             let letters = match language.name() {
                 "arabic" => "الوبكفنهمتيةأآىسـً",
-                "greek" => "αεηιουωάέήσςτνμκρδζθ",
                 "russian" => "аеиоуыяйвлмнстшьё",
                 "tamil" => "அஎவகளனமதடரபயை்ாிுெோ",
                 _ => "aeiouysntrlmdgk'äéíõıüşß",
