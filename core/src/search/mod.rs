@@ -1,5 +1,6 @@
 //! Secondary indexes and their queries.
 
+pub(crate) mod aggregate;
 mod arguments;
 pub(crate) mod definition;
 pub mod info;
