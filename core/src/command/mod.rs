@@ -18,7 +18,7 @@ use std::time::Duration;
 
 use crate::keyspace::{Db, Limits, Txn, View, What};
 use crate::resp::Reply;
-use crate::{keyspace, storage};
+use crate::{keyspace, search, storage};
 
 mod args;
 pub mod data;
@@ -250,8 +250,17 @@ pub fn run_write(spec: &Spec, call: &Call<'_>, txn: &mut Txn<'_>) -> Result<Repl
     if let Err(refusal) = replicated::ingest::check_writable(spec, txn) {
         return Ok(refusal);
     }
+    // A caller's own writes must be indexed before the savepoint, or a rollback would lose that.
+    if let Err(keyspace::Failure::Engine(error)) = search::follow(txn) {
+        return Err(error);
+    }
     let savepoint = txn.savepoint();
-    match contained(spec, || function(call, txn)) {
+    let run = || {
+        let reply = function(call, txn)?;
+        search::follow(txn)?;
+        Ok(reply)
+    };
+    match contained(spec, run) {
         Ok(reply) if reply.bytes() > call.room => {
             txn.rollback(savepoint);
             Ok(too_long())

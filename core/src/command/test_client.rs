@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::{Call, REPLY_BYTES_MAX, lookup, run_write};
-use crate::keyspace::{Event, Limits, Txn};
+use crate::keyspace::{Event, Limits, Txn, snapshot};
 use crate::level::DATA_TYPES_LEVEL;
 use crate::resp::Reply;
 use crate::storage::fixtures::{Meter, Metered, mark};
@@ -90,6 +90,15 @@ impl TestClient {
             .write(changes.memtable, &mark(self.index))
             .unwrap();
         result
+    }
+
+    /// Goes on with a copy of the state, made through a snapshot that has been verified.
+    pub(super) fn reload_from_snapshot(&mut self) {
+        let (mut bytes, mark) = (Vec::new(), mark(self.index));
+        snapshot::write(&self.store.read().unwrap(), &mark, &mut bytes).unwrap();
+        snapshot::verify(&mut &bytes[..]).unwrap();
+        let mut entries = snapshot::Entries::open(&bytes[..]).unwrap();
+        self.store.replace(&mut entries, &mark).unwrap();
     }
 
     /// Runs `command` with the further arguments that `words` makes of each number below `count`.

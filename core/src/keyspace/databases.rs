@@ -12,6 +12,7 @@
 //! with format = 3, while there are early expiry rows: those three | next ms | next place | end ms
 //! with format = 4, in a shard: those three | 1 and the lookahead's three, or 0 | five for the slots
 //! each database in use: page bytes | paged keys | swapped at | except for 0: space | keys | expiring
+//! while there are search indexes: their databases, as bits
 //! ```
 
 mod staging;
@@ -122,6 +123,8 @@ pub struct Databases {
     spaces: [Space; DATABASES],
     /// A bit for database 0 and for each one that was ever written.
     in_use: u16,
+    /// A bit for each database that has a catalog of search indexes.
+    indexed: u16,
     /// The number of collection ids allocated.
     pub(super) collections: u64,
     /// The number of collections that were ever queued for garbage collection.
@@ -141,6 +144,7 @@ impl Databases {
         Databases {
             spaces,
             in_use: 1,
+            indexed: 0,
             collections: 0,
             discarded: 0,
             swaps: 0,
@@ -189,6 +193,21 @@ impl Databases {
         self.in_use().any(|db| self[db].state.expiring > 0)
     }
 
+    /// Whether any database has search indexes, be they hidden.
+    pub fn any_indexed(&self) -> bool {
+        self.indexed != 0
+    }
+
+    #[inline]
+    pub(crate) fn is_indexed(&self, db: Db) -> bool {
+        self.indexed >> db.0 & 1 == 1
+    }
+
+    pub(super) fn set_indexed(&mut self, db: Db, is_indexed: bool) {
+        self.in_use |= u16::from(is_indexed) << db.0;
+        self.indexed = self.indexed & !(1 << db.0) | u16::from(is_indexed) << db.0;
+    }
+
     /// A number that rises with every flush and swap, and whenever a move ends.
     pub fn generation(&self) -> u64 {
         u64::from(self.newest_space()) + self.swaps
@@ -215,10 +234,13 @@ impl Databases {
         let id = self.newest_space() + 1;
         assert!(id < INITIAL_SPACES, "space ids are exhausted");
         self.assign(db, Space::new(id));
+        self.set_indexed(db, false);
     }
 
     pub(super) fn swap(&mut self, a: Db, b: Db, swapped_at: u64) {
-        for (db, space) in [(a, self[b]), (b, self[a])] {
+        let contents = |db| (self[db], self.is_indexed(db));
+        for (db, (space, is_indexed)) in [(a, contents(b)), (b, contents(a))] {
+            self.set_indexed(db, is_indexed);
             self.assign(
                 db,
                 Space {
@@ -310,6 +332,9 @@ impl Databases {
                 put(&[space.id().into(), space.state.keys, space.state.expiring]);
             }
         }
+        if self.any_indexed() {
+            put(&[self.indexed.into()]);
+        }
         bytes
     }
 
@@ -348,6 +373,9 @@ impl Databases {
                     used: false,
                 };
             }
+        }
+        if at < bytes.len() {
+            databases.indexed = varint(bytes, &mut at)?.try_into().ok()?;
         }
         (at == bytes.len()).then_some(databases)
     }

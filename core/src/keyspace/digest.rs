@@ -12,7 +12,8 @@ use crate::storage::Flow;
 
 impl View<'_> {
     /// SHA-256, truncated to 20 bytes, over the keys of all databases in stored order (key, type,
-    /// expiry and value) and the cluster's metadata, such as the replies that are kept for ONCE.
+    /// expiry and value), the definitions of their indexes, and the cluster's metadata, such as the
+    /// replies that are kept for ONCE.
     ///
     /// Equal contents at one replicated time give equal digests, regardless of write history and
     /// engine.
@@ -24,6 +25,10 @@ impl View<'_> {
         let mut hash = Sha256::new();
         for view in self.databases_in_use()? {
             view.digest_keys(&mut hash)?;
+            if let Some(definitions) = view.definitions_digest()? {
+                hash.update([view.db().number()]);
+                hash.update(definitions);
+            }
         }
         self.scan_systems("", &mut |name, value| {
             add(&mut hash, name.as_bytes());

@@ -15,6 +15,7 @@
 //! | `0x31` page | collection u64, page u48 | a page (see `collection`) |
 //! | `0x32` owner | epoch u32, collection u64 | empty: a record of this epoch owns these pages |
 //! | `0x33` garbage | sequence u64, collection u64 | empty: these pages await deletion (see `sweep`) |
+//! | `0x34` index | epoch u32, then nothing, `0x00` or index u64 | the catalog's hashes, the catalog, or the record of a search index (see `indexes`) |
 //! | `0x40` removal | epoch u32, slot u16 | u64, little-endian: the last removal in the slot (see `watch`) |
 //! | `0x50` count | epoch u32 | i64, little-endian: the records of the epoch, without those that the [`State`](super::State) counts |
 //!
@@ -40,6 +41,8 @@ pub(super) const PAGE: u8 = 0x31;
 pub(super) const OWNER: u8 = 0x32;
 /// First byte of the queue of deleted collections.
 pub(super) const GARBAGE: u8 = 0x33;
+/// First byte of the search indexes and their catalog.
+pub(super) const INDEX: u8 = 0x34;
 
 /// First byte of the slots' last removals.
 pub const REMOVAL: u8 = 0x40;
@@ -240,6 +243,18 @@ pub(super) fn garbage_key(sequence: u64, collection: u64) -> KeyBuf {
         &sequence.to_be_bytes(),
         &collection.to_be_bytes(),
     ])
+}
+
+pub(super) fn catalog_head_key(space: u32) -> KeyBuf {
+    KeyBuf::of([&[INDEX], &space.to_be_bytes()])
+}
+
+pub(super) fn catalog_key(space: u32) -> KeyBuf {
+    KeyBuf::of([&[INDEX], &space.to_be_bytes(), &[0]])
+}
+
+pub(super) fn index_key(space: u32, index: u64) -> KeyBuf {
+    KeyBuf::of([&[INDEX], &space.to_be_bytes(), &index.to_be_bytes()])
 }
 
 /// The collection id in the key of an owner row or a garbage row.

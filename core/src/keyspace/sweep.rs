@@ -10,7 +10,7 @@ use std::collections::VecDeque;
 use bytes::Bytes;
 
 use super::collection::damaged;
-use super::encoding::{self, GARBAGE, OF_EPOCHS, OWNER};
+use super::encoding::{self, GARBAGE, INDEX, OF_EPOCHS, OWNER};
 use super::{Databases, Failure, State};
 use crate::storage::{Op, Range, Read, Store, between, continue_if};
 
@@ -94,7 +94,7 @@ impl Sweeper {
                 .push_back(row(self.discarded)..row(databases.discarded));
         }
         if self.generation != databases.generation() {
-            for first_byte in OF_EPOCHS.into_iter().chain([OWNER]) {
+            for first_byte in OF_EPOCHS.into_iter().chain([OWNER, INDEX]) {
                 self.pending.extend(dead_ranges(databases, first_byte));
             }
         }

@@ -2,6 +2,7 @@
 
 mod expiry;
 mod import;
+mod indexes;
 mod keys;
 mod long_savepoint;
 mod pages;
@@ -71,6 +72,8 @@ pub struct Txn<'a> {
     replica_ms: Option<u64>,
     /// See [`Self::take_resumed_expiry`].
     resumed_expiry: bool,
+    /// The keys of indexed databases that were written since the indexes last followed.
+    touched: Vec<(Db, Box<[u8]>)>,
 }
 
 /// A position that a [`Txn`] can roll back to, within one entry.
@@ -80,6 +83,7 @@ pub struct Savepoint {
     pages: usize,
     events: usize,
     removed: usize,
+    touched: usize,
     databases: Databases,
     derived_bytes: u64,
     index: u64,
@@ -178,6 +182,7 @@ impl<'a> Txn<'a> {
             flushed: false,
             replica_ms: None,
             resumed_expiry: false,
+            touched: Vec::new(),
         }
     }
 
@@ -339,7 +344,7 @@ impl<'a> Txn<'a> {
         self.flushed = true;
         self.interrupt_move();
         self.note_write_to_all();
-        if !self.view().is_bare()? {
+        if self.is_indexed() || !self.view().is_bare()? {
             self.note_all_removed()?;
             self.databases.flush(self.db);
         }
@@ -386,6 +391,7 @@ impl<'a> Txn<'a> {
             pages: self.pages.savepoint(),
             events: self.event_count(),
             removed: self.removed.as_ref().map_or(0, Vec::len),
+            touched: self.touched.len(),
             databases: self.databases,
             derived_bytes: self.derived_bytes,
             index: self.version.index,
@@ -417,6 +423,7 @@ impl<'a> Txn<'a> {
         if let Some(removed) = &mut self.removed {
             removed.truncate(savepoint.removed);
         }
+        self.touched.truncate(savepoint.touched);
         (self.databases, self.derived_bytes) = (savepoint.databases, savepoint.derived_bytes);
     }
 

@@ -163,6 +163,16 @@ impl<'a> View<'a> {
         }
     }
 
+    /// The same contents with every stored key and field, expired or not.
+    pub(crate) fn timeless(&self) -> View<'a> {
+        View {
+            databases: self.databases,
+            db: self.db,
+            level: self.level,
+            ..Self::of(self.source, self.state, 0, 0)
+        }
+    }
+
     /// The same view, for commands that execute at this feature level instead of the newest.
     #[doc(hidden)]
     #[must_use]
@@ -405,7 +415,7 @@ impl<'a> View<'a> {
     }
 
     /// Notes that the read depends on something that expires at `at_ms`.
-    pub(super) fn meet_deadline(&self, at_ms: u64) {
+    pub(crate) fn meet_deadline(&self, at_ms: u64) {
         if self.replicated_ms < at_ms && at_ms <= self.now_ms {
             self.met_due.set(true);
         }

@@ -1,15 +1,44 @@
-//! Secondary indexes and their queries.
+//! Search indexes over hashes and JSON documents, and their queries.
+//!
+//! An index is replicated state: [`upkeep`] changes it in the transaction that writes a document.
+//! Whatever decides its contents therefore needs a feature level to change. Queries are never
+//! logged, so their language and their scores do not.
+//!
+//! | part | modules |
+//! | --- | --- |
+//! | what an index covers | `schema`, `definition`, `catalog`, `manage` |
+//! | what it stores | `content`, `document`, `text`, `index`, `upkeep` |
+//! | requests | `arguments`, `request`, `query`, `aggregate` |
+//! | answers | `evaluate`, `vector`, `results`, `rows`, `inspect`, `info`, `number` |
 
 pub(crate) mod aggregate;
 mod arguments;
-pub(crate) mod definition;
-pub mod info;
-pub(crate) mod number;
-pub(crate) mod query;
+pub(crate) mod catalog;
+mod content;
+mod definition;
+mod document;
+mod error;
+mod evaluate;
+mod index;
+pub(crate) mod info;
+pub(crate) mod inspect;
+pub(crate) mod manage;
+mod number;
+mod query;
 pub(crate) mod request;
+mod results;
+mod rows;
 pub(crate) mod schema;
-pub(crate) mod text;
-pub(crate) mod vector;
+mod text;
+pub(crate) mod upkeep;
+mod vector;
 
+pub(crate) use error::SearchError;
+pub(crate) use evaluate::Budget;
+pub use info::create_args;
 #[doc(hidden)]
 pub use query::fuzz::fuzz_queries;
+pub(crate) use results::search;
+pub(crate) use rows::aggregate;
+pub(crate) use upkeep::follow;
+pub use upkeep::{Expiry, next_step_ms, remove_due};

@@ -10,6 +10,7 @@ use crate::command::replicated::eval::{self, Catalog, Library};
 use crate::command::replicated::ingest::has_data;
 use crate::keyspace::libraries::library_codes;
 use crate::keyspace::{Phase, SlotState, Txn, View};
+use crate::search::upkeep::has_indexes;
 use crate::wire_struct;
 
 /// The most bytes of cached scripts that a new shard receives. Clients load any others on NOSCRIPT.
@@ -121,8 +122,19 @@ pub fn is_importing(view: &View<'_>) -> Outcome<bool> {
     Ok(view.databases()?.imports.phase.is_running())
 }
 
+/// A query that covered one shard would be silently wrong.
+pub(super) fn check_unindexed(view: &View<'_>) -> Outcome {
+    if has_indexes(view)? {
+        return refusal(
+            "ERR search indexes need a cluster without shards; drop them first (FT._LIST, FT.DROPINDEX)",
+        );
+    }
+    Ok(())
+}
+
 /// Refuses unless this cluster can become a new shard.
 pub fn check_vacant(view: &View<'_>) -> Outcome {
+    check_unindexed(view)?;
     match ShardState::read(view)? {
         // Its libraries came from its former set.
         Some(state) if state.is_removed() => match state.ownership.state.hidden {
@@ -141,6 +153,9 @@ pub fn check_vacant(view: &View<'_>) -> Outcome {
 }
 
 pub(super) fn found(set: u128, first: Shard, txn: &mut Txn<'_>) -> Outcome {
+    if !txn.slot_state().is_shared {
+        check_unindexed(&txn.view())?;
+    }
     let state = ShardState::read(&txn.view())?;
     if state.is_some_and(|state| state.is_shared() || !state.is_copy_in(first.cluster)) {
         return Ok(());

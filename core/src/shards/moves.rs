@@ -67,6 +67,7 @@ impl ShardState {
 
     pub(super) fn begin(&mut self, to: ShardId, range: SlotRange, txn: &Txn<'_>) -> Outcome<Reply> {
         self.check_idle(txn)?;
+        super::membership::check_unindexed(&txn.view())?;
         if let Some(slot) = (range.slots()).find(|slot| !self.ownership.owned.contains(*slot)) {
             return refusal(format!("ERR {} does not own slot {slot}", self.own().name));
         }

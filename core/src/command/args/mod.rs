@@ -170,10 +170,14 @@ pub(super) fn unknown_command(args: &[&[u8]]) -> Reply {
         shown.extend_from_slice(cut(arg, room));
         shown.extend_from_slice(b"' ");
     }
+    let feature = super::data::search::unsupported::feature_of(args[0]);
     Reply::error(format!(
-        "ERR unknown command '{}', with args beginning with: {}",
+        "ERR unknown command '{}', with args beginning with: {}{}",
         printable(cut(args[0], SHOWN_BYTES_MAX)),
-        printable(&shown)
+        printable(&shown),
+        feature.map_or(String::new(), |name| format!(
+            "(kvd does not support {name})"
+        ))
     ))
 }
 

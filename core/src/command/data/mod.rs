@@ -11,6 +11,7 @@ pub(super) mod list;
 pub mod random;
 #[cfg(test)]
 mod redis_8_tests;
+pub mod search;
 pub(super) mod set;
 pub(super) mod sort;
 pub(super) mod sorted_set;

@@ -4,12 +4,14 @@ use std::time::Duration;
 
 use super::Answer;
 use crate::command::args::{error, integer, is_word, printable, syntax_error};
+use crate::command::data::search::query::check_index;
 use crate::command::session::effect::{Effect, Latency, SlowLog, ok};
 use crate::command::table::container;
 use crate::command::table::flag_sets::{ADMIN, COSTLY};
 use crate::command::table::key_flags::KeyFlags;
 use crate::command::{Action, Call, Failure, Flags, Group, Spec};
 use crate::keyspace::View;
+use crate::level::DOCUMENTS_LEVEL;
 use crate::resp::Reply;
 
 /// An administrative read of this node's local state.
@@ -153,6 +155,16 @@ const DEBUG: &[Spec] = &[
             "1.0.0",
             "",
             "Returns an engine-independent digest of this node's applied state",
+        ),
+    Spec::read("debug|check-index", 3, check_index)
+        .flags(DEBUG_READ)
+        .level(DOCUMENTS_LEVEL)
+        .complexity("O(N) with N bytes in the database")
+        .docs(
+            Group::Server,
+            "kvd 0.4.0",
+            "name",
+            "Compares a search index with its documents on this node",
         ),
     Spec::session("debug|sleep", 3, debug_sleep)
         .flags(ADMIN.with(Flags::DEBUG))

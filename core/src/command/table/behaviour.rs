@@ -2,6 +2,7 @@
 
 use super::columns::Hook;
 use crate::command::data::blocking::Form;
+use crate::command::data::search::query::QueryFn;
 use crate::command::replicated::acl::Categories;
 use crate::command::replicated::eval::ScriptOperation;
 use crate::command::{Action, Effect, Flags, Spec, args};
@@ -20,6 +21,8 @@ pub(crate) struct Behaviour {
     pub(crate) level_by_args: Option<Hook<fn(&[&[u8]]) -> u16>>,
     pub(crate) blocking: Option<Form>,
     script: Option<ScriptOperation>,
+    /// The function of a read that is never logged.
+    pub(crate) query: Option<Hook<QueryFn>>,
     pub(crate) channels: Channels,
     /// ACL categories to add to the derived ones, and to remove from them.
     pub(crate) categories: Option<(Categories, Categories)>,
@@ -42,6 +45,8 @@ pub enum Role {
     Flush,
     /// Leaves shard channels, whichever shard has their slots.
     Unsubscribe,
+    /// Changes a search index, whose keys it does not name.
+    ChangeIndex,
 }
 
 /// Which arguments are channels that need a permission.
@@ -61,6 +66,7 @@ impl Behaviour {
         level_by_args: None,
         blocking: None,
         script: None,
+        query: None,
         channels: Channels::None,
         categories: None,
     };
@@ -107,6 +113,18 @@ impl Spec {
     pub(crate) const fn script(mut self, operation: ScriptOperation) -> Spec {
         self.flags.traits.behaviour.script = Some(operation);
         self
+    }
+
+    pub(crate) const fn query(mut self, function: QueryFn) -> Spec {
+        self.flags.traits.behaviour.query = Some(Hook(function));
+        self
+    }
+
+    /// Whether it reads a search index, and must be run by `run_query`.
+    #[inline]
+    #[doc(hidden)]
+    pub fn is_query(&self) -> bool {
+        self.behaviour().query.is_some()
     }
 
     pub(crate) const fn channels(mut self, channels: Channels) -> Spec {

@@ -65,6 +65,8 @@ const FAMILIES: &[&[Spec]] = &[
     super::data::key::dump::ROWS,
     super::data::key::object::ROWS,
     super::data::sort::ROWS,
+    super::data::search::ROWS,
+    super::data::search::query::ROWS,
     super::session::pubsub::ROWS,
     super::replicated::eval::ROWS,
     super::replicated::once::ROWS,

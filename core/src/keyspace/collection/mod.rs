@@ -26,8 +26,9 @@ mod update;
 use bytes::Bytes;
 use smallvec::SmallVec;
 
-pub(crate) use self::page::{PAGE_BYTES, damaged, put_sized, put_varint, sized, varint};
+pub(crate) use self::page::{PAGE_BYTES, damaged, padded, put_sized, put_varint, sized, varint};
 use self::pager::{DirtyPages, Pager};
+pub(crate) use self::scan::Row;
 use super::record::{FieldDeadlines, Header, Kind, Layout};
 use super::source::Source;
 use super::{Failure, View};
@@ -164,7 +165,7 @@ impl<'a> View<'a> {
 }
 
 impl<'a> Collection<'a> {
-    fn empty(source: Source<'a>, kind: Kind) -> Self {
+    pub(super) fn empty(source: Source<'a>, kind: Kind) -> Self {
         Collection {
             kind,
             origin: None,

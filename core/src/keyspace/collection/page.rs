@@ -187,6 +187,16 @@ pub(super) fn field_bytes(bytes: &[u8]) -> usize {
     }
 }
 
+/// A value that ends with `bytes`, in a form that `Row::with_tail` can lend without a copy.
+pub(crate) fn padded(bytes: &[u8]) -> Vec<u8> {
+    let padding = if bytes.len() > INLINE_BYTES_MAX {
+        PREFIX_BYTES
+    } else {
+        0
+    };
+    [&[0; PREFIX_BYTES][..padding], bytes].concat()
+}
+
 /// The entries under the cells of an inner page that precede `end`.
 pub(super) fn entries_before(page: &[u8], end: usize) -> Result<u64, Failure> {
     let (mut entries, mut at) = (0, FIRST_CELL);

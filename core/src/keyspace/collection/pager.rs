@@ -207,6 +207,25 @@ impl<'a> Pager<'a> {
         }
     }
 
+    /// The last `len` bytes of the field. They are not copied if they fill one overflow page.
+    pub(super) fn with_tail<T>(
+        &self,
+        field: Field<'_>,
+        len: usize,
+        visit: impl FnOnce(&[u8]) -> T,
+    ) -> Result<T, Failure> {
+        let start = field.len.checked_sub(len).ok_or_else(damaged)?;
+        match field.overflow {
+            Some(number) if start == PREFIX_BYTES && len <= OVERFLOW_BYTES => {
+                let page = self.read(number)?;
+                (page.len() == len)
+                    .then(|| visit(&page))
+                    .ok_or_else(damaged)
+            }
+            _ => Ok(visit(&self.whole(field)?[start..])),
+        }
+    }
+
     fn read_overflow(&self, field: Field<'_>) -> Result<Vec<u8>, Failure> {
         let mut bytes = field.inline.to_vec();
         for number in overflow_pages(field) {

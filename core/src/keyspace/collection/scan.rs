@@ -194,6 +194,15 @@ impl<'r> Row<'r> {
         self.pager.whole(self.value)
     }
 
+    /// Lends the last `len` bytes of the value; see [`padded`](super::padded).
+    pub(crate) fn with_tail<T>(
+        self,
+        len: usize,
+        visit: impl FnOnce(&[u8]) -> T,
+    ) -> Result<T, Failure> {
+        self.pager.with_tail(self.value, len, visit)
+    }
+
     /// The value, or at least its first 32 bytes.
     #[inline(always)]
     pub(in crate::keyspace) fn value_head(self) -> &'r [u8] {

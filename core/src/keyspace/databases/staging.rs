@@ -93,6 +93,7 @@ impl Databases {
 
     /// Replaces a database by its hidden space, which counts as a write to every key.
     pub(in crate::keyspace) fn adopt(&mut self, staged: &Databases, db: Db, swapped_at: u64) {
+        self.set_indexed(db, false);
         self.assign(
             db,
             Space {
@@ -106,6 +107,7 @@ impl Databases {
     pub(in crate::keyspace) fn exchange_spaces(&mut self, other: &mut Databases) {
         std::mem::swap(&mut self.spaces, &mut other.spaces);
         std::mem::swap(&mut self.in_use, &mut other.in_use);
+        std::mem::swap(&mut self.indexed, &mut other.indexed);
     }
 
     /// The table of the hidden spaces, if there are any.

@@ -3,8 +3,11 @@
 use std::collections::BTreeMap;
 
 use super::{StreamError, Writer};
-use crate::keyspace::encoding::{self, COUNT, EXPIRY, META, OWNER, PAGE, Place, RECORD, REMOVAL};
+use crate::keyspace::encoding::{
+    self, COUNT, EXPIRY, INDEX, META, OWNER, PAGE, Place, RECORD, REMOVAL,
+};
 use crate::keyspace::lookahead::RowPosition;
+use crate::keyspace::record::Header;
 use crate::keyspace::{Databases, State, corruption, hash48, record};
 use crate::storage::{Read, between, continue_if};
 
@@ -24,6 +27,7 @@ impl Writer<'_> {
         self.spaces(read, EXPIRY, &spaces)?;
         self.pages(read, &spaces)?;
         self.spaces(read, OWNER, &spaces)?;
+        self.spaces(read, INDEX, &spaces)?;
         self.spaces(read, REMOVAL, &spaces)?;
         // Store the counts, so that the receiver need not recount.
         for (space, records) in spaces.iter().zip(&records) {
@@ -114,6 +118,8 @@ struct Counted {
     missing_owners: u64,
     /// The sum of the weights of the expiry rows that records name, minus those found.
     missing_rows: u64,
+    /// The catalog of search indexes and its head.
+    catalog_rows: u64,
 }
 
 const TOO_SHORT: &str = "a key is too short";
@@ -161,6 +167,11 @@ impl Checker {
                 self.space_of(key)?.missing_owners ^=
                     weight(encoding::collection_named_by(key).ok_or(TOO_SHORT)?);
             }
+            [INDEX, _, _, _, _] | [INDEX, _, _, _, _, 0] => self.space_of(key)?.catalog_rows += 1,
+            [INDEX, ..] => {
+                let (header, _) = record::decode(value).map_err(|_| "an index is not readable")?;
+                self.pages_of(key, &header)?;
+            }
             [REMOVAL, ..] if value.len() != 8 => return Err("a removal is not readable"),
             [REMOVAL, ..] => {
                 encoding::split_removal(key).ok_or(TOO_SHORT)?;
@@ -197,6 +208,12 @@ impl Checker {
                 .missing_rows
                 .wrapping_add(row_weight(row.at_ms, place));
         }
+        self.pages_of(key, &header)
+    }
+
+    /// Counts the pages that the record or index at `key` declares.
+    fn pages_of(&mut self, key: &[u8], header: &Header) -> Result<(), &'static str> {
+        let counted = self.space_of(key)?;
         if let Some(id) = header.layout.pages {
             counted.page_bytes = counted.page_bytes.wrapping_add(header.page_bytes);
             counted.missing_owners ^= weight(id);
@@ -237,6 +254,7 @@ impl Checker {
                     page_bytes: space.page_bytes,
                     missing_owners: 0,
                     missing_rows: 0,
+                    catalog_rows: 2 * u64::from(table.is_indexed(db)),
                 }
         };
         self.missing_pages == 0

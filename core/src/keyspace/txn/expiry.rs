@@ -23,6 +23,20 @@ const EXTRA_VISITS: usize = 1536;
 /// This many bytes of a key and its value count as one extra visit.
 const BYTES_PER_VISIT: usize = 8192;
 
+type GoesOn<'g> = &'g mut dyn FnMut(&mut Txn<'_>) -> Result<bool, Failure>;
+
+/// The expired records and fields that an entry has removed, and how many it may.
+struct Removals {
+    done: usize,
+    max: usize,
+}
+
+impl Removals {
+    fn left(&self) -> usize {
+        self.max - self.done
+    }
+}
+
 impl Txn<'_> {
     /// The time of `old`'s row, if `value` can keep that row although it expires later.
     pub(super) fn keep_row(
@@ -80,10 +94,25 @@ impl Txn<'_> {
     ///
     /// An engine error, including an index that does not match the records.
     pub fn remove_due(&mut self, from_ms: u64, max: usize) -> Result<(usize, u64), Failure> {
-        self.unwatched(|txn| txn.remove_due_everywhere(from_ms, max))
+        self.remove_due_while(from_ms, max, &mut |_| Ok(true))
     }
 
-    fn remove_due_everywhere(&mut self, from_ms: u64, max: usize) -> Result<(usize, u64), Failure> {
+    /// The same, but calls `goes_on` after each key, and stops once that returns `false`.
+    pub(crate) fn remove_due_while(
+        &mut self,
+        from_ms: u64,
+        max: usize,
+        goes_on: GoesOn<'_>,
+    ) -> Result<(usize, u64), Failure> {
+        self.unwatched(|txn| txn.remove_due_everywhere(from_ms, max, goes_on))
+    }
+
+    fn remove_due_everywhere(
+        &mut self,
+        from_ms: u64,
+        max: usize,
+        goes_on: GoesOn<'_>,
+    ) -> Result<(usize, u64), Failure> {
         if self.databases.imports.phase.is_running() {
             return Ok((0, 0));
         }
@@ -94,14 +123,15 @@ impl Txn<'_> {
         if let Some(lookahead) = self.databases.lookahead {
             end_ms = end_ms.min(lookahead.next.at_ms);
         }
-        let (mut budget, mut left_ms) = (max, end_ms);
+        let (mut removals, mut left_ms) = (Removals { done: 0, max }, end_ms);
         for db in self.databases.in_use() {
             if self.databases[db].state.expiring > 0 {
-                let remove = |txn: &mut Self| txn.remove_due_here(from_ms, end_ms, &mut budget);
+                let remove =
+                    |txn: &mut Self| txn.remove_due_here(from_ms, end_ms, &mut removals, goes_on);
                 left_ms = left_ms.min(self.in_database(db, remove)?);
             }
         }
-        Ok((max - budget, left_ms))
+        Ok((removals.done, left_ms))
     }
 
     /// The same for the selected database and the rows before `end_ms`.
@@ -109,9 +139,10 @@ impl Txn<'_> {
         &mut self,
         from_ms: u64,
         end_ms: u64,
-        budget: &mut usize,
+        removals: &mut Removals,
+        goes_on: GoesOn<'_>,
     ) -> Result<u64, Failure> {
-        if *budget == 0 {
+        if removals.left() == 0 {
             return Ok(from_ms);
         }
         let mut due = Vec::new();
@@ -127,7 +158,7 @@ impl Txn<'_> {
                 return Flow::Continue;
             }
             due.push((position, key.to_vec()));
-            continue_if(due.len() != *budget)
+            continue_if(due.len() != removals.left())
         })?;
         for (RowPosition { at_ms, place }, key) in due {
             let old = self.old(place, &key)?;
@@ -137,13 +168,16 @@ impl Txn<'_> {
                 .ok_or_else(record::wrong_row)?;
             if gone_at <= self.replicated_ms {
                 self.remove(place, &key, old);
-                *budget -= 1;
+                removals.done += 1;
             } else {
                 let mut hash = Hash::open(&self.view(), &key)?;
-                *budget -= hash.remove_expired(*budget)?;
+                removals.done += hash.remove_expired(removals.left())?;
                 self.save(&key, hash.finish()?, &["hexpired"])?;
             }
-            if *budget == 0 {
+            if !goes_on(self)? {
+                removals.max = removals.done;
+            }
+            if removals.left() == 0 {
                 return Ok(at_ms);
             }
         }

@@ -93,7 +93,12 @@ impl Txn<'_> {
                 expires_at_ms: at_ms,
                 ..Value::of(&header, &payload)
             };
+            let touched = self.touched.len();
             self.put(Place::of(key), key, Some(header), value);
+            // An index holds no expiry, so only a removal concerns it.
+            if at_ms.is_none_or(|at| at > self.replicated_ms) {
+                self.touched.truncate(touched);
+            }
         }
         Ok(true)
     }

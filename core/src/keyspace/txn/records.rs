@@ -43,7 +43,7 @@ impl Txn<'_> {
         edit: Edit,
         events: &[&'static str],
     ) -> Result<(), Failure> {
-        let Some(edit) = self.park(key, edit, events).filter(|edit| edit.changed) else {
+        let Some(mut edit) = self.park(key, edit, events).filter(|edit| edit.changed) else {
             return Ok(());
         };
         // An existing key may exceed a limit that was lowered since, and its fields must still expire.
@@ -59,21 +59,8 @@ impl Txn<'_> {
             None if edit.is_empty => self.old(place, key)?,
             None => self.replaced(place, key)?,
         };
-        let (mut layout, payload) = (edit.layout, edit.payload());
-        if edit.is_empty && edit.has_pages {
-            // The stored pages become garbage as they are.
-            layout.pages = None;
-        } else if edit.has_pages && layout.pages.is_none() {
-            layout.pages = Some(self.new_collection_id());
-        }
-        if let Some(id) = layout.pages {
-            for (number, page) in edit.pages {
-                self.pages.set(id, number, page);
-            }
-            if !edit.has_pages {
-                (old, layout.pages) = (old.map(|old| self.disown(old)), None);
-            }
-        }
+        let payload = edit.payload();
+        let layout = self.write_pages(&mut edit, &mut old);
         if edit.is_empty {
             self.remove(place, key, old);
             if old.is_some_and(|old| !old.due(self.replicated_ms)) {
@@ -98,6 +85,26 @@ impl Txn<'_> {
             events.iter().for_each(|event| self.tell(event, key));
         }
         Ok(())
+    }
+
+    /// Writes the changed pages of `edit`, which replaces `old`, and returns its record's layout.
+    pub(super) fn write_pages(&mut self, edit: &mut Edit, old: &mut Option<Header>) -> Layout {
+        let mut layout = edit.layout;
+        if edit.is_empty && edit.has_pages {
+            // The stored pages become garbage as they are.
+            layout.pages = None;
+        } else if edit.has_pages && layout.pages.is_none() {
+            layout.pages = Some(self.new_collection_id());
+        }
+        if let Some(id) = layout.pages {
+            for (number, page) in std::mem::take(&mut edit.pages) {
+                self.pages.set(id, number, page);
+            }
+            if !edit.has_pages {
+                (*old, layout.pages) = (old.map(|old| self.disown(old)), None);
+            }
+        }
+        layout
     }
 
     pub(super) fn new_collection_id(&mut self) -> u64 {
@@ -158,6 +165,7 @@ impl Txn<'_> {
             return self.remove(place, key, old);
         }
         self.note_write(place);
+        self.touch(key);
         let expired = old.is_some_and(|old| self.tell_if_expired(&old, key));
         if expired && let Some(removed) = &mut self.removed {
             removed.push((self.db, place));
@@ -187,6 +195,18 @@ impl Txn<'_> {
             Row::of(layout.deadlines(expires_at_ms), early_row_ms),
         );
 
+        self.replace_pages(place, old, layout, payload);
+    }
+
+    /// Makes a new record the owner of its pages, and discards those that only `old` has.
+    pub(super) fn replace_pages(
+        &mut self,
+        place: Place,
+        old: Option<Header>,
+        layout: Layout,
+        payload: &[u8],
+    ) {
+        let space = self.space().id();
         let kept = old.filter(|old| old.layout.pages == layout.pages);
         if let (Some(old), None) = (old, kept) {
             self.discard(old);
@@ -210,6 +230,7 @@ impl Txn<'_> {
         if !self.tell_if_expired(&old, key) {
             self.note_write(place);
         }
+        self.touch(key);
         let space = self.space().id();
         self.change(encoding::record_key_at(space, place, key).as_slice(), None);
         if let Some(removed) = &mut self.removed {
@@ -233,7 +254,7 @@ impl Txn<'_> {
 
     /// Queues a record's pages for garbage collection. Those that this transaction wrote go at once,
     /// or an entry that replaces a large value many times would hold every version.
-    fn discard(&mut self, header: Header) {
+    pub(super) fn discard(&mut self, header: Header) {
         if let Some(id) = header.layout.pages {
             self.disown(header);
             self.pages.discard(id);

@@ -4,7 +4,7 @@ use std::ops::ControlFlow;
 
 use super::View;
 use crate::keyspace::lookahead::RowPosition;
-use crate::keyspace::{Failure, encoding, record};
+use crate::keyspace::{DueKey, Failure, encoding, record};
 use crate::storage::{Flow, between, continue_if};
 
 /// The most keys, and bytes of their values, that are read to estimate the average TTL.
@@ -15,7 +15,8 @@ const SAMPLE_BYTES: usize = 1 << 20;
 const ROWS_PER_SCAN: usize = 256;
 
 /// A record's deadlines, as found through the index.
-struct Deadlines {
+struct Deadlines<'k> {
+    key: &'k [u8],
     /// The time of its row, by which the records are ordered.
     row_ms: u64,
     slot: u16,
@@ -89,6 +90,24 @@ impl<'a> View<'a> {
         Ok(due)
     }
 
+    /// The stored keys for which `wanted` holds, and that have a deadline up to [`Self::now_ms`].
+    pub(crate) fn due_keys(&self, wanted: impl Fn(&[u8]) -> bool) -> Result<Vec<DueKey>, Failure> {
+        let mut due = Vec::new();
+        if self.state.expiring > 0 {
+            self.deadlines(0, self.now_ms.checked_add(1), &mut |found| {
+                if found.first_ms <= self.now_ms && wanted(found.key) {
+                    due.push(DueKey {
+                        key: found.key.into(),
+                        first_ms: found.first_ms,
+                        gone_at_ms: found.gone_at_ms,
+                    });
+                }
+                Flow::Continue
+            })?;
+        }
+        Ok(due)
+    }
+
     /// The earliest expiry in any database from `from_ms` on, in milliseconds since the Unix epoch.
     ///
     /// # Errors
@@ -154,7 +173,7 @@ impl<'a> View<'a> {
         &self,
         from_ms: u64,
         end_ms: Option<u64>,
-        out: &mut dyn FnMut(Deadlines) -> Flow,
+        out: &mut dyn FnMut(Deadlines<'_>) -> Flow,
     ) -> Result<(), Failure> {
         let lookahead = self.databases()?.lookahead;
         let mut from = RowPosition::first_at(from_ms);
@@ -177,6 +196,7 @@ impl<'a> View<'a> {
                     return Flow::Continue;
                 }
                 out(Deadlines {
+                    key,
                     row_ms: position.at_ms,
                     slot: position.place.slot(),
                     first_ms: position.at_ms,
@@ -193,12 +213,17 @@ impl<'a> View<'a> {
         Ok(())
     }
 
-    fn read_deadlines(&self, position: RowPosition, key: &[u8]) -> Result<Deadlines, Failure> {
+    fn read_deadlines<'k>(
+        &self,
+        position: RowPosition,
+        key: &'k [u8],
+    ) -> Result<Deadlines<'k>, Failure> {
         let record_key = encoding::record_key_at(self.state.epoch, position.place, key);
         let mut found = Ok(None);
         self.read().get(record_key.as_slice(), &mut |bytes| {
             found = record::decode(bytes).map(|(header, payload)| {
                 header.deadlines().map(|(first_ms, gone_at_ms)| Deadlines {
+                    key,
                     row_ms: position.at_ms,
                     slot: position.place.slot(),
                     first_ms,

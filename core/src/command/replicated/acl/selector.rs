@@ -125,6 +125,31 @@ impl Selector {
             })
     }
 
+    /// Whether one pattern allows every key that starts with `prefix`.
+    pub(super) fn allows_prefix(&self, prefix: &[u8], write: bool) -> bool {
+        self.all_keys
+            || self.keys.iter().any(|pattern| {
+                // The stars at the end must take any further bytes, so they are neither escaped nor in
+                // a class.
+                let is_open = |start: &[u8]| {
+                    let escapes = start
+                        .iter()
+                        .rev()
+                        .take_while(|byte| **byte == b'\\')
+                        .count();
+                    let class = start.iter().rposition(|byte| *byte == b'[');
+                    escapes % 2 == 0
+                        && class.is_none_or(|at| {
+                            start[at..].contains(&b']') && !start[at..].contains(&b'\\')
+                        })
+                };
+                pattern.read
+                    && (pattern.write || !write)
+                    && pattern.glob.strip_suffix(b"*").is_some_and(is_open)
+                    && (pattern.glob == b"*" || glob::matches(&pattern.glob, prefix, false))
+            })
+    }
+
     /// A subscription to a pattern needs that very pattern.
     pub(super) fn allows_channel(&self, name: &[u8], is_pattern: bool) -> bool {
         self.all_channels

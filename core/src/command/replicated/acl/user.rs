@@ -74,6 +74,13 @@ impl User {
         user
     }
 
+    #[cfg(test)]
+    pub(crate) fn with_rules(rules: &[&[u8]]) -> Self {
+        let mut user = User::default();
+        rules.iter().for_each(|rule| user.apply(rule).unwrap());
+        user
+    }
+
     /// Applies one rule. A password must be given as its hash.
     pub(super) fn apply(&mut self, rule: &[u8]) -> Result<(), RuleError> {
         if let Some(mut rules) = inner_rules(rule) {
@@ -180,6 +187,12 @@ impl User {
     pub fn may_read(&self, key: &[u8]) -> bool {
         self.all_selectors()
             .any(|selector| selector.allows_key(key, true, false))
+    }
+
+    /// Whether it may read every key that starts with `prefix`, and with `writes` also write it.
+    pub(crate) fn may_access_prefix(&self, prefix: &[u8], writes: bool) -> bool {
+        self.all_selectors()
+            .any(|selector| selector.allows_prefix(prefix, writes))
     }
 
     pub fn may_subscribe(&self, name: &[u8], is_pattern: bool) -> bool {

@@ -29,6 +29,7 @@ use crate::command::{Answer, Call, Failure, Flags, Group, Spec};
 use crate::keyspace::{ImportPhase, Txn, View};
 use crate::level::OPERATIONS_LEVEL;
 use crate::resp::Reply;
+use crate::search::manage;
 
 const SINCE: &str = "kvd 0.2.0";
 const BY_RECORDS: &str = "O(N log M) with N records and M stored elements";
@@ -223,7 +224,10 @@ fn load(call: &Call<'_>, txn: &mut Txn<'_>) -> Answer {
 
 fn publish(call: &Call<'_>, txn: &mut Txn<'_>) -> Answer {
     step(call, txn, Some(ImportPhase::Staging), |txn, session| {
+        // The indexes belong to the replaced spaces, and are filled again from the new keys.
+        let indexes = manage::definitions(&txn.view())?;
         txn.publish_staged()?;
+        manage::restore(txn, indexes)?;
         eval::Catalog::new(txn, &mut |_, _| {}).remove_libraries()?;
         advance(call, txn, session)
     })

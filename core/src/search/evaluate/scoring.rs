@@ -1,0 +1,49 @@
+//! How much a word adds to the score of a document.
+
+use crate::search::request::Scorer;
+
+/// How quickly further occurrences stop counting.
+const K1: f64 = 1.2;
+
+/// What a score needs to know of a document.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Size {
+    pub(super) length: f64,
+    pub(super) top_frequency: f64,
+}
+
+/// A scorer with the figures of an index.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Scoring {
+    pub(super) scorer: Scorer,
+    pub(super) documents: f64,
+    pub(super) mean_length: f64,
+}
+
+impl Scoring {
+    /// The inverse document frequency of a word with this many postings.
+    pub(super) fn rarity(&self, postings: u64) -> f64 {
+        let (all, some) = (
+            self.documents,
+            (postings as f64).min(self.documents).max(1.0),
+        );
+        match self.scorer {
+            Scorer::Bm25Std => libm::log(1.0 + (all - some + 0.5) / (some + 0.5)),
+            Scorer::Bm25 | Scorer::TfIdf => libm::log2(1.0 + all / some).floor(),
+        }
+    }
+
+    /// `frequency` is the word's count, weighted by its fields.
+    pub(super) fn score(&self, rarity: f64, frequency: f64, size: Size) -> f64 {
+        let saturated = |penalty: f64| frequency / (frequency + K1 * penalty);
+        rarity
+            * match self.scorer {
+                Scorer::Bm25Std => {
+                    (K1 + 1.0) * saturated(0.25 + 0.75 * size.length / self.mean_length)
+                }
+                // Redis's older formula ignores the document's own length.
+                Scorer::Bm25 => saturated(0.5 + 0.5 * self.mean_length),
+                Scorer::TfIdf => frequency / size.top_frequency.max(1.0),
+            }
+    }
+}

@@ -1,0 +1,210 @@
+//! Changes of the catalog: indexes are created, altered, dropped and given aliases.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+
+use super::arguments::at_most;
+use super::catalog::{Catalog, Definition, Status};
+use super::error::{SearchError, refusal};
+use super::index::Index;
+use super::schema::Schema;
+use super::upkeep;
+use crate::keyspace::{Db, Failure, Txn, View};
+
+/// The most indexes of a database, and the most aliases of an index. Every write to a key of the
+/// database is compared with the prefixes of each index.
+const INDEXES_MAX: usize = 10_000;
+
+/// The most bytes of a database's definitions. A change rewrites them all.
+const CATALOG_BYTES_MAX: u64 = 16 << 20;
+
+/// The most dropped indexes of a database that are kept up to date.
+const DROPPED_MAX: usize = 8;
+
+pub(crate) const UNKNOWN_INDEX: &str = "Unknown index name";
+/// FT.DROPINDEX spells it differently, and clients match the text.
+pub(crate) const UNKNOWN_TO_DROP: &str = "Unknown Index name";
+pub(crate) const UNKNOWN_TARGET: &str = "Unknown index name (or name is an alias itself)";
+pub(crate) const UNKNOWN_ALIAS: &str = "Alias does not exist";
+pub(crate) const NEEDS_ONE_SHARD: &str = "ERR search indexes need a cluster without shards";
+
+/// Creates an index and takes the first step of its fill, or revives an equal one that was dropped.
+pub(crate) fn create(
+    txn: &mut Txn<'_>,
+    name: &[u8],
+    schema: Arc<Schema>,
+) -> Result<(), SearchError> {
+    if txn.slot_state().is_shared {
+        return refusal(NEEDS_ONE_SHARD);
+    }
+    let mut catalog = Catalog::edit(txn)?;
+    if catalog.position(name).is_some() {
+        return refusal("Index already exists");
+    }
+    at_most(catalog.visible().count() + 1, INDEXES_MAX, "indexes")?;
+    let is_revived = |index: &Definition| {
+        matches!(index.status, Status::Dropped { .. })
+            && index.name == name
+            && !schema.skips_initial_scan
+            && index.schema.to_args() == schema.to_args()
+    };
+    let at = catalog
+        .indexes
+        .iter()
+        .position(is_revived)
+        .unwrap_or_else(|| {
+            catalog.indexes.push(Definition {
+                number: txn.new_index_number(),
+                name: Bytes::copy_from_slice(name),
+                aliases: Vec::new(),
+                is_filling: !schema.skips_initial_scan,
+                schema,
+                status: Status::Visible,
+            });
+            catalog.indexes.len() - 1
+        });
+    catalog.indexes[at].status = Status::Visible;
+    upkeep::fill(txn, &mut catalog.indexes[at])?;
+    grow(txn, catalog)
+}
+
+/// Adds the fields in `args` to an index, and begins to fill them.
+pub(crate) fn alter(txn: &mut Txn<'_>, name: &[u8], args: &[&[u8]]) -> Result<(), SearchError> {
+    let mut catalog = Catalog::edit(txn)?;
+    let Some(at) = catalog.position(name) else {
+        return refusal(UNKNOWN_INDEX);
+    };
+    let definition = &mut catalog.indexes[at];
+    Arc::make_mut(&mut definition.schema).add_fields(args)?;
+    definition.is_filling = true;
+    let mut index = Index::open(&txn.view(), definition.number)?;
+    index.counters.fill_cursor = 0;
+    txn.save_index(definition.number, index.finish());
+    upkeep::fill(txn, definition)?;
+    grow(txn, catalog)
+}
+
+/// Hides an index. With `deletes` it also takes the first step of deleting its documents.
+pub(crate) fn drop_index(txn: &mut Txn<'_>, name: &[u8], deletes: bool) -> Result<(), SearchError> {
+    let mut catalog = Catalog::edit(txn)?;
+    let Some(at) = catalog.position(name) else {
+        return refusal(UNKNOWN_TO_DROP);
+    };
+    let mut dropped = catalog.indexes.remove(at);
+    // An import's next command must find the documents gone, so it cannot wait for steps.
+    while deletes && dropped.is_filling && txn.is_replica() {
+        upkeep::fill(txn, &mut dropped)?;
+    }
+    if deletes && dropped.is_filling {
+        return refusal("TRYAGAIN the index is still being filled, so DD would miss documents");
+    }
+    let at_ms = txn.replicated_ms();
+    dropped.status = if deletes {
+        Status::Deleting
+    } else {
+        Status::Dropped { at_ms }
+    };
+    dropped.aliases.clear();
+    let number = catalog.indexes.push_mut(dropped).number;
+    let is_kept = |index: &&Definition| matches!(index.status, Status::Dropped { .. });
+    let oldest = catalog.indexes.iter().filter(is_kept).nth_back(DROPPED_MAX);
+    let oldest = oldest.map(|index| index.number);
+    catalog.write(txn);
+    if let Some(oldest) = oldest {
+        upkeep::discard(txn, oldest)?;
+    }
+    while deletes && upkeep::delete_documents(txn, number)? && txn.is_replica() {}
+    Ok(())
+}
+
+/// Points `alias` at the index `name`. With `replaces` it may have pointed at another.
+pub(crate) fn set_alias(
+    txn: &mut Txn<'_>,
+    alias: &[u8],
+    name: &[u8],
+    replaces: bool,
+) -> Result<(), SearchError> {
+    let mut catalog = Catalog::edit(txn)?;
+    let Some(at) = catalog
+        .position(name)
+        .filter(|at| catalog.indexes[*at].name == name)
+    else {
+        return refusal(UNKNOWN_TARGET);
+    };
+    if let Some(owner) = catalog
+        .position(alias)
+        .map(|owner| &mut catalog.indexes[owner])
+    {
+        if owner.name == alias {
+            return refusal("Alias conflicts with an existing index name");
+        }
+        if !replaces {
+            return refusal("Alias already exists");
+        }
+        owner.aliases.retain(|known| known != alias);
+    }
+    let aliases = &mut catalog.indexes[at].aliases;
+    at_most(aliases.len() + 1, INDEXES_MAX, "aliases")?;
+    aliases.push(Bytes::copy_from_slice(alias));
+    aliases.sort_unstable();
+    grow(txn, catalog)
+}
+
+pub(crate) fn delete_alias(txn: &mut Txn<'_>, alias: &[u8]) -> Result<(), SearchError> {
+    let mut catalog = Catalog::edit(txn)?;
+    let Some(at) = catalog
+        .position(alias)
+        .filter(|at| catalog.indexes[*at].name != alias)
+    else {
+        return refusal(UNKNOWN_ALIAS);
+    };
+    catalog.indexes[at].aliases.retain(|known| known != alias);
+    catalog.write(txn);
+    Ok(())
+}
+
+/// Writes a catalog that a client has made larger.
+fn grow(txn: &mut Txn<'_>, catalog: Catalog) -> Result<(), SearchError> {
+    let bytes_max = CATALOG_BYTES_MAX.min(txn.limits().value_bytes_max) as usize;
+    Ok(at_most(
+        catalog.write(txn),
+        bytes_max,
+        "bytes of index definitions",
+    )?)
+}
+
+/// The visible indexes of all databases.
+pub(crate) fn definitions(view: &View<'_>) -> Result<Vec<(Db, Definition)>, Failure> {
+    let mut all = Vec::new();
+    for view in view.databases_in_use()? {
+        all.extend(
+            Catalog::read(&view)?
+                .visible()
+                .map(|index| (view.db(), index.clone())),
+        );
+    }
+    Ok(all)
+}
+
+/// Creates those of `definitions` that are missing, with their aliases.
+pub(crate) fn restore(
+    txn: &mut Txn<'_>,
+    definitions: Vec<(Db, Definition)>,
+) -> Result<(), SearchError> {
+    for (db, definition) in definitions {
+        txn.in_database(db, |txn| {
+            let mut catalog = Catalog::edit(txn)?;
+            if catalog.position(&definition.name).is_none() {
+                catalog.indexes.push(Definition {
+                    number: txn.new_index_number(),
+                    is_filling: true,
+                    ..definition
+                });
+                catalog.write(txn);
+            }
+            Ok::<_, SearchError>(())
+        })?;
+    }
+    Ok(())
+}

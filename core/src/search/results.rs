@@ -1,0 +1,264 @@
+//! FT.SEARCH: orders the matches of a query, and loads one page of them.
+
+use std::cmp::Ordering;
+
+use bytes::Bytes;
+
+use super::catalog::Definition;
+use super::content::Content;
+use super::error::SearchError;
+use super::evaluate::{Budget, Hit, Searcher};
+use super::index::{SortValue, Summary};
+use super::number;
+use super::request::SearchRequest;
+use crate::keyspace::{Kind, View};
+use crate::resp::{Protocol, Reply};
+
+/// A row of the reply of FT.SEARCH or FT.AGGREGATE. A part that was not asked for is absent.
+#[derive(Default)]
+pub(super) struct ResultRow {
+    pub(super) key: Option<Bytes>,
+    pub(super) score: Option<f64>,
+    pub(super) sort_key: Option<Reply>,
+    pub(super) fields: Option<Vec<(Bytes, Reply)>>,
+}
+
+/// A match with what it is ordered by.
+struct Ranked {
+    hit: Hit,
+    /// The value of SORTBY, or else the distance of a KNN clause.
+    value: Option<SortValue>,
+}
+
+pub(crate) fn search(
+    view: &View<'_>,
+    definition: &Definition,
+    request: &SearchRequest,
+    budget: &Budget<'_>,
+    protocol: Protocol,
+) -> Result<Reply, SearchError> {
+    let wanted = if request.limit == 0 {
+        0
+    } else {
+        request.offset + request.limit
+    };
+    let is_scored = wanted > 0 && (request.has_scores || request.sort.is_none());
+    let searcher = Searcher::new(
+        view,
+        definition,
+        budget,
+        is_scored.then_some(request.scorer),
+    )?;
+    let is_in_index_order = request.keys.is_none() && (wanted == 0 || request.sort.is_none());
+    let first = if is_in_index_order {
+        searcher.first_matches(&request.query, wanted)?
+    } else {
+        None
+    };
+    let (total, hits) = match first {
+        Some(first) => first,
+        None => {
+            let hits = searcher.matches(&request.query, request.keys.as_deref())?;
+            (hits.len() as u64, hits)
+        }
+    };
+    let mut rows = Vec::new();
+    for ranked in best(&searcher, request, &hits, wanted)?
+        .into_iter()
+        .skip(request.offset)
+    {
+        rows.push(load(&searcher, request, ranked)?);
+    }
+    Ok(reply(total, rows, protocol))
+}
+
+/// The first `count` matches, in order. It keeps at most about twice as many at a time.
+fn best(
+    searcher: &Searcher<'_>,
+    request: &SearchRequest,
+    hits: &[Hit],
+    count: usize,
+) -> Result<Vec<Ranked>, SearchError> {
+    if count == 0 {
+        return Ok(Vec::new());
+    }
+    let order = |left: &Ranked, right: &Ranked| compare(request, left, right);
+    let (mut best, mut text_bytes) = (Vec::new(), 0);
+    let bytes_of = |ranked: &Ranked| match &ranked.value {
+        Some(SortValue::Text(text)) => text.len(),
+        _ => 0,
+    };
+    let mut offer = |ranked: Ranked| {
+        text_bytes += bytes_of(&ranked);
+        best.push(ranked);
+        if best.len() >= 2 * count.max(64) {
+            best.select_nth_unstable_by(count, order);
+            best.truncate(count);
+            text_bytes = best.iter().map(bytes_of).sum();
+        }
+        searcher.budget.spend(4)?;
+        searcher.budget.allow(text_bytes + size_of_val(&best[..]))
+    };
+    let nearest = request
+        .query
+        .nearest
+        .as_ref()
+        .and_then(|nearest| nearest.probe.distance_name.as_ref());
+    let name = request.sort.as_ref().map(|(name, _)| name).or(nearest);
+    let is_distance = name.is_some_and(|name| request.query.distance_names().contains(&name));
+    match name
+        .and_then(|name| searcher.schema.find(name))
+        .filter(|_| !is_distance)
+    {
+        Some(field) => searcher.summaries(hits, |hit, summary: Summary<'_>| {
+            offer(Ranked {
+                hit,
+                value: searcher.sort_value(hit.number, &summary, field)?,
+            })
+        })?,
+        None => {
+            for &hit in hits {
+                let distance = name.and_then(|name| searcher.distance(name, hit.number));
+                offer(Ranked {
+                    hit,
+                    value: distance.map(SortValue::Number),
+                })?;
+            }
+        }
+    }
+    best.sort_unstable_by(order);
+    best.truncate(count);
+    Ok(best)
+}
+
+/// A match without a value comes last in either direction. Ties go by the documents' numbers.
+fn compare(request: &SearchRequest, left: &Ranked, right: &Ranked) -> Ordering {
+    let by_value = match (&left.value, &right.value) {
+        (Some(left), Some(right)) => left.compare(right),
+        _ => Ordering::Equal,
+    };
+    let ascending = by_value.then(left.hit.number.cmp(&right.hit.number));
+    let by_presence = left.value.is_none().cmp(&right.value.is_none());
+    match request.sort {
+        Some((_, true)) => by_presence.then(ascending.reverse()),
+        Some((_, false)) => by_presence.then(ascending),
+        None => right.hit.score.total_cmp(&left.hit.score).then(ascending),
+    }
+}
+
+fn load(
+    searcher: &Searcher<'_>,
+    request: &SearchRequest,
+    ranked: Ranked,
+) -> Result<ResultRow, SearchError> {
+    searcher.spend_on_document()?;
+    let key = searcher.index.key_of(ranked.hit.number)?;
+    let mut fields = None;
+    if request.has_content {
+        fields = Some(load_fields(
+            searcher,
+            request,
+            ranked.hit.number,
+            &searcher.content(&key)?,
+        )?);
+    }
+    let sort_key =
+        request
+            .has_sort_keys
+            .then(|| match ranked.value.filter(|_| request.sort.is_some()) {
+                Some(SortValue::Number(value)) => Reply::bulk(format!("#{}", number::text(value))),
+                Some(SortValue::Text(text)) => Reply::bulk([b"$", &text[..]].concat()),
+                None => Reply::Null,
+            });
+    let field_bytes = fields
+        .iter()
+        .flatten()
+        .map(|(name, value)| size_of::<Reply>() + name.len() + value.bytes());
+    let bytes = size_of::<ResultRow>() + key.len() + field_bytes.sum::<usize>();
+    searcher
+        .budget
+        .keep(bytes + sort_key.as_ref().map_or(0, Reply::bytes))?;
+    Ok(ResultRow {
+        key: Some(key),
+        score: request.has_scores.then_some(ranked.hit.score),
+        sort_key,
+        fields,
+    })
+}
+
+fn load_fields(
+    searcher: &Searcher<'_>,
+    request: &SearchRequest,
+    number: u64,
+    content: &Content<'_>,
+) -> Result<Vec<(Bytes, Reply)>, SearchError> {
+    let (mut fields, mut bytes) = (Vec::new(), 0);
+    let mut add = |identifier: &[u8], name: &Bytes| {
+        let value = match searcher.distance(identifier, number) {
+            Some(distance) => Some(number::text(distance).into()),
+            None => content.load(identifier, searcher.schema)?,
+        };
+        bytes += value.as_ref().map_or(0, Bytes::len);
+        fields.extend(value.map(|value| (name.clone(), Reply::Bulk(value))));
+        searcher.budget.spend(64)?;
+        searcher.budget.allow(bytes)
+    };
+    if let Some(returned) = &request.returned {
+        for field in returned {
+            add(&field.identifier, &field.name)?;
+        }
+        return Ok(fields);
+    }
+    let mut names = request.query.distance_names();
+    // Redis also shows the value that a JSON document was sorted by.
+    let sorted = request
+        .sort
+        .as_ref()
+        .map(|(name, _)| name)
+        .filter(|_| searcher.schema.kind == Kind::Json);
+    names.extend(sorted.filter(|name| !names.contains(name)));
+    for name in &names {
+        add(name, name)?;
+    }
+    let shown = fields.len();
+    for (name, value) in content.load_all()? {
+        if !fields[..shown].iter().any(|(known, _)| *known == name) {
+            fields.push((name, Reply::Bulk(value)));
+        }
+    }
+    Ok(fields)
+}
+
+pub(super) fn reply(total: u64, rows: Vec<ResultRow>, protocol: Protocol) -> Reply {
+    let total = Reply::Int(total as i64);
+    let parts = |row: ResultRow| {
+        let named = |(name, value)| (Reply::Bulk(name), value);
+        let fields = row
+            .fields
+            .map(|fields| Reply::Map(fields.into_iter().map(named).collect()));
+        let parts = [
+            ("id", row.key.map(Reply::Bulk)),
+            ("score", row.score.map(Reply::Double)),
+            ("sortkey", row.sort_key),
+            ("extra_attributes", fields),
+        ];
+        parts
+            .into_iter()
+            .filter_map(|(name, part)| Some((name, part?)))
+    };
+    if protocol == Protocol::Resp2 {
+        let flat = rows.into_iter().flat_map(parts).map(|(_, part)| part);
+        return Reply::Array(std::iter::once(total).chain(flat).collect());
+    }
+    let empty = || Reply::Array(Vec::new());
+    let results = rows
+        .into_iter()
+        .map(|row| Reply::fields(parts(row).chain([("values", empty())])));
+    Reply::fields([
+        ("attributes", empty()),
+        ("format", Reply::simple("STRING")),
+        ("results", Reply::Array(results.collect())),
+        ("total_results", total),
+        ("warning", empty()),
+    ])
+}

@@ -1,0 +1,272 @@
+//! Keeps the indexes equal to the documents: after writes, after expiry, and in the steps of a fill.
+//!
+//! An index reflects the stored records, expired or not. All of this runs at apply, so work is
+//! counted and never timed, and the amounts below are replicated behaviour.
+
+use super::catalog::{Catalog, Definition, Status};
+use super::content::Content;
+use super::document::Document;
+use super::index::{IDS, Index};
+use crate::keyspace::{Failure, Txn, View};
+
+/// The work of passing a record in a scan. A unit takes about a quarter of a microsecond.
+const RECORD_WORK: usize = 2;
+/// The work of reading a document and finding it in an index.
+const DOCUMENT_WORK: usize = 32;
+/// The work of writing one posting.
+const POSTING_WORK: usize = 16;
+/// This many bytes of a scanned record, or of a stored vector, count as a unit.
+const BYTES_PER_WORK: usize = 256;
+/// The same for a JSON document or a text, which are parsed.
+const PARSED_BYTES_PER_WORK: usize = 32;
+
+/// A step of a fill or of a deletion ends after this much work. Other writes wait for one step.
+const STEP_WORK: usize = 40_000;
+
+/// The same for the expired keys of an entry. It exceeds what an entry of new documents costs, so
+/// that expiry keeps up.
+const EXPIRY_WORK: usize = 200_000;
+
+/// The most documents that a fill takes from one scan, and a deletion from its index.
+const DOCUMENTS_PER_ROUND: usize = 64;
+
+/// How long a dropped index can be revived. Some programs drop and create theirs at every start.
+const REVIVAL_MS: u64 = 60_000;
+
+/// Updates the indexes for the keys that were written since the last call. Returns the work.
+#[inline]
+pub(crate) fn follow(txn: &mut Txn<'_>) -> Result<usize, Failure> {
+    if txn.has_touched() {
+        follow_touched(txn)
+    } else {
+        Ok(0)
+    }
+}
+
+fn follow_touched(txn: &mut Txn<'_>) -> Result<usize, Failure> {
+    let (mut touched, mut work) = (txn.take_touched(), 0);
+    touched.sort_unstable();
+    touched.dedup();
+    for of_database in touched.chunk_by(|left, right| left.0 == right.0) {
+        txn.in_database(of_database[0].0, |txn| {
+            for definition in &Catalog::read(&txn.view())?.indexes {
+                let keys = of_database.iter().map(|(_, key)| &key[..]);
+                work += reconcile(txn, definition, keys)?;
+            }
+            Ok::<_, Failure>(())
+        })?;
+    }
+    Ok(work)
+}
+
+/// Makes an index agree with these keys, and returns the work.
+fn reconcile<'k>(
+    txn: &mut Txn<'_>,
+    definition: &Definition,
+    keys: impl Iterator<Item = &'k [u8]>,
+) -> Result<usize, Failure> {
+    let mut keys = keys.filter(|key| definition.schema.covers(key)).peekable();
+    if keys.peek().is_none() {
+        return Ok(0);
+    }
+    let view = txn.view().timeless();
+    let (mut index, mut work) = (Index::open(&view, definition.number)?, 0);
+    for key in keys {
+        work += reconcile_key(&mut index, definition, &view, key)?;
+    }
+    txn.save_index(definition.number, index.finish());
+    Ok(work)
+}
+
+fn reconcile_key(
+    index: &mut Index<'_>,
+    definition: &Definition,
+    view: &View<'_>,
+    key: &[u8],
+) -> Result<usize, Failure> {
+    // A key that is written after the drop is no longer the index's, so DD spares it.
+    if definition.status == Status::Deleting {
+        return index.forget(key).map(|()| DOCUMENT_WORK);
+    }
+    let (schema, mut work) = (&*definition.schema, DOCUMENT_WORK);
+    let mut document = None;
+    if let Some(content) = Content::open(view, key, schema.kind)? {
+        if let Content::Json(text, _) = &content {
+            work += text.len() / PARSED_BYTES_PER_WORK;
+        }
+        match Document::read(&content, schema)? {
+            Ok(read) => document = Some(read),
+            Err(unfit) => index.count_failure(key, unfit),
+        }
+    }
+    if let Some(document) = &document {
+        let vector_bytes: usize = document
+            .vectors
+            .iter()
+            .map(|(_, vector)| vector.len())
+            .sum();
+        work += document.length as usize + vector_bytes / BYTES_PER_WORK;
+    }
+    Ok(work + POSTING_WORK * index.update(schema, key, document.as_ref())?)
+}
+
+/// What an entry has done about expiry.
+#[derive(Debug, Clone, Copy)]
+pub struct Expiry {
+    /// The records and fields that it has removed.
+    pub removed: usize,
+    /// No key expires before this time.
+    pub floor_ms: u64,
+    /// It has stopped at a limit, so more may be due.
+    pub is_unfinished: bool,
+}
+
+/// As [`Txn::remove_due`], but updates the indexes, and stops early if that is much work.
+pub fn remove_due(txn: &mut Txn<'_>, from_ms: u64, max: usize) -> Result<Expiry, Failure> {
+    let mut work = 0;
+    let (removed, floor_ms) = txn.remove_due_while(from_ms, max, &mut |txn| {
+        work += follow(txn)?;
+        Ok(work < EXPIRY_WORK)
+    })?;
+    Ok(Expiry {
+        removed,
+        floor_ms,
+        is_unfinished: removed == max || work >= EXPIRY_WORK,
+    })
+}
+
+/// The replicated time from which [`step`] has work. With `may_grow` false, fills do not count.
+pub fn next_step_ms(view: &View<'_>, may_grow: bool) -> Result<Option<u64>, Failure> {
+    let mut times = Vec::new();
+    for view in view.databases_in_use()? {
+        let catalog = Catalog::read(&view)?;
+        let indexes = catalog.indexes.iter();
+        times.extend(indexes.filter_map(|index| step_ms(index, may_grow)).min());
+    }
+    Ok(times.into_iter().min())
+}
+
+fn step_ms(index: &Definition, may_grow: bool) -> Option<u64> {
+    match index.status {
+        Status::Visible => (index.is_filling && may_grow).then_some(0),
+        Status::Deleting => Some(0),
+        Status::Dropped { at_ms } => Some(at_ms + REVIVAL_MS),
+    }
+}
+
+/// Takes one bounded step for an index that is being filled, emptied or discarded. Those take turns,
+/// so that a small one does not wait for a large one.
+pub(crate) fn step(txn: &mut Txn<'_>, may_grow: bool) -> Result<(), Failure> {
+    let mut due = Vec::new();
+    for db in txn.indexed_databases() {
+        let catalog = Catalog::read(&txn.view().select(db)?)?;
+        let is_due = |index: &&Definition| {
+            step_ms(index, may_grow).is_some_and(|at| at <= txn.replicated_ms())
+        };
+        due.extend(
+            catalog
+                .indexes
+                .iter()
+                .filter(is_due)
+                .map(|index| (db, index.clone())),
+        );
+    }
+    let Some(turn) = txn.seed().checked_rem(due.len() as u64) else {
+        return Ok(());
+    };
+    let (db, mut definition) = due.swap_remove(turn as usize);
+    txn.in_database(db, |txn| match definition.status {
+        Status::Dropped { .. } => discard(txn, definition.number),
+        Status::Deleting => delete_documents(txn, definition.number).map(drop),
+        Status::Visible => {
+            fill(txn, &mut definition)?;
+            if !definition.is_filling {
+                let mut catalog = Catalog::edit(txn)?;
+                let is_filled = |index: &&mut Definition| index.number == definition.number;
+                for index in catalog.indexes.iter_mut().filter(is_filled) {
+                    index.is_filling = false;
+                }
+                catalog.write(txn);
+            }
+            Ok(())
+        }
+    })
+}
+
+/// Takes one step of a fill. After the last, the caller must store the changed `definition`.
+///
+/// Records are in the order of their hashes, so a fill passes all keys of the database.
+pub(super) fn fill(txn: &mut Txn<'_>, definition: &mut Definition) -> Result<(), Failure> {
+    if !definition.is_filling {
+        return Ok(());
+    }
+    let view = txn.view().timeless();
+    let (mut index, mut work) = (Index::open(&view, definition.number)?, 0);
+    let mut cursor = Some(index.counters.fill_cursor);
+    while let Some(from) = cursor.filter(|_| work < STEP_WORK) {
+        let (schema, mut keys) = (&definition.schema, Vec::new());
+        cursor = view.records_from(from, |key, kind, bytes| {
+            work += RECORD_WORK + bytes / BYTES_PER_WORK;
+            keys.extend((kind == schema.kind && schema.covers(key)).then(|| key.to_vec()));
+            work < STEP_WORK && keys.len() < DOCUMENTS_PER_ROUND
+        })?;
+        let mut last_cursor = None;
+        for key in keys {
+            let at = View::cursor_of(&key);
+            // Long documents can use up the step within a round.
+            if work >= STEP_WORK && last_cursor.is_some_and(|last| last != at) {
+                cursor = Some(at);
+                break;
+            }
+            last_cursor = Some(at);
+            work += reconcile_key(&mut index, definition, &view, &key)?;
+        }
+    }
+    index.counters.fill_cursor = cursor.unwrap_or(0);
+    definition.is_filling = cursor.is_some();
+    txn.save_index(definition.number, index.finish());
+    Ok(())
+}
+
+/// Takes one step of deleting the documents of a dropped index. Returns whether any are left.
+pub(super) fn delete_documents(txn: &mut Txn<'_>, number: u64) -> Result<bool, Failure> {
+    let mut work = 0;
+    loop {
+        let mut keys = Vec::new();
+        Index::open(&txn.view(), number)?.scan(IDS, 0..DOCUMENTS_PER_ROUND as u64, |key, _| {
+            keys.push(key.to_vec());
+            Ok::<_, Failure>(())
+        })?;
+        if keys.is_empty() {
+            return discard(txn, number).map(|()| false);
+        }
+        for key in keys {
+            if work >= STEP_WORK {
+                return Ok(true);
+            }
+            if txn.delete(&key)? {
+                txn.tell("del", &key);
+            }
+            work += DOCUMENT_WORK + follow(txn)?;
+        }
+    }
+}
+
+/// Removes a hidden index for good.
+pub(super) fn discard(txn: &mut Txn<'_>, number: u64) -> Result<(), Failure> {
+    let mut catalog = Catalog::edit(txn)?;
+    catalog.indexes.retain(|index| index.number != number);
+    catalog.write(txn);
+    txn.discard_index(number)
+}
+
+/// Whether any database has an index that clients see, or one whose documents are being deleted.
+pub(crate) fn has_indexes(view: &View<'_>) -> Result<bool, Failure> {
+    for view in view.databases_in_use()? {
+        let catalog = Catalog::read(&view)?;
+        if catalog.visible().next().is_some() || catalog.is_deleting() {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
