@@ -48,6 +48,10 @@ impl<S: Service> Host for Adapter<S> {
         fn client_capacity() -> usize;
     }
 
+    fn has_indexes(&self) -> bool {
+        self.0.as_node().is_some_and(Node::has_indexes)
+    }
+
     fn parts(&self) -> HostParts {
         let node = self.0.as_node();
         HostParts {

@@ -49,6 +49,8 @@ pub trait Host: Clone + Send + Sync + 'static {
     fn publish(&self, message: Message) -> usize;
     /// Whether point reads may run on an I/O thread.
     fn reads_are_fast(&self) -> bool;
+    /// Whether a database may have a search index, which makes writes of documents costly.
+    fn has_indexes(&self) -> bool;
     /// The Raft runtime, while this node is the leader. A lone writer's connection moves there.
     fn leading_runtime(&self) -> Option<tokio::runtime::Handle>;
     /// Sizes that are checked before a command enters the log.
@@ -217,6 +219,10 @@ impl Host for Node {
 
     fn reads_are_fast(&self) -> bool {
         Node::reads_are_fast(self)
+    }
+
+    fn has_indexes(&self) -> bool {
+        Node::has_indexes(self)
     }
 
     fn leading_runtime(&self) -> Option<tokio::runtime::Handle> {

@@ -99,6 +99,14 @@ impl Request {
         Blocking::of(self.spec, &self.args.slices())
     }
 
+    /// Whether it changes a search index, directly or inside ONCE.
+    #[inline]
+    pub(super) fn changes_index(&self) -> bool {
+        let is_inside =
+            || (command::unwrapped(self.spec, &self.args.slices()).0).is(Role::ChangeIndex);
+        self.spec.is(Role::ChangeIndex) || self.spec.is(Role::Once) && is_inside()
+    }
+
     /// What it needs of its shard, or why no shard can execute it.
     pub(super) fn slot_use(&self) -> Result<SlotUse, Reply> {
         command::slots::slot_use(self.spec, &self.args.slices())

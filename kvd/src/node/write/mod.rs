@@ -25,8 +25,9 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use kvd_core::planted;
+use kvd_core::command::data::search::{self, INDEXED_BYTES_MAX};
 use kvd_core::resp::Reply;
+use kvd_core::{command, planted};
 use openraft::errors::ClientWriteError;
 use openraft::raft::ClientWriteResult;
 use openraft::vote::leader_id_std::CommittedLeaderId;
@@ -262,13 +263,20 @@ impl Proposer {
     fn take(&self) -> Vec<Job> {
         let mut queue = self.queue.lock().expect("no panic while held");
         let (mut commands, mut bytes, mut taken) = (0, 0, Vec::new());
+        let (has_indexes, mut indexed) = (self.core.machine.has_indexes(), 0);
         while let Some(job) = {
             drop_given_up(&mut queue);
             queue.front()
         } {
             commands += job.group.len();
             bytes += job.group.bytes();
-            if !taken.is_empty() && (commands > ENTRY_COMMANDS_MAX || bytes > ENTRY_BYTES_MAX) {
+            if has_indexes {
+                indexed += indexed_bytes(&job.group);
+            }
+            let is_full = commands > ENTRY_COMMANDS_MAX
+                || bytes > ENTRY_BYTES_MAX
+                || indexed > INDEXED_BYTES_MAX;
+            if is_full && !taken.is_empty() {
                 break;
             }
             taken.extend(queue.pop_front());
@@ -290,6 +298,17 @@ impl Proposer {
             }
         }
     }
+}
+
+/// The bytes of a batch that an index may have to process.
+fn indexed_bytes(group: &Group) -> usize {
+    let (mut args, mut commands, mut bytes) = (Vec::new(), group.commands(), 0);
+    while let Ok(true) = commands.next_into(&mut args) {
+        if command::lookup(&args).is_ok_and(search::may_write_documents) {
+            bytes += args.iter().map(|arg| arg.len() + 8).sum::<usize>();
+        }
+    }
+    bytes
 }
 
 /// Drops batches at the front whose clients have gone, so that they do not take effect much later.

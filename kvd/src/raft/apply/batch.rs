@@ -3,6 +3,7 @@
 #[cfg(test)]
 mod tests;
 
+use kvd_core::command::data::search;
 use kvd_core::command::replicated::eval::is_interpreted;
 use kvd_core::command::{self, Call, Flags, REPLY_BYTES_MAX, Spec, slots};
 use kvd_core::keyspace::{Failure, Step, Txn};
@@ -32,6 +33,10 @@ pub(crate) const META_RESET_TIME: &[u8] = b"META.RESETTIME";
 
 /// The internal command that applies an encoded [`shards::Step`].
 pub(crate) const META_SHARD: &[u8] = b"META.SHARD";
+
+/// The internal command that takes a step in filling, emptying or discarding a search index. Its
+/// argument is 1, or 0 if the step must not make the data grow.
+pub(crate) const META_INDEX: &[u8] = b"META.INDEX";
 
 pub(super) enum GroupError {
     Engine(storage::Error),
@@ -161,7 +166,9 @@ pub(super) fn run_group(
             txn.rollback(start);
             break;
         }
+        // An index must see each command's result.
         if allows_runs
+            && !txn.is_indexed()
             && let Some(key) = progress.commands.next_key()
             && args.get(1) == Some(&key)
             && one_edit_row(&args).is_some()
@@ -270,6 +277,9 @@ fn run_internal(args: &[&[u8]], txn: &mut Txn<'_>, asked: &mut bool) -> Result<R
         // It has taken effect at the start of the entry.
         [command] if *command == META_RESET_TIME => {}
         [command] if *command == META_DIGEST => *asked = true,
+        [command, [may_grow]] if *command == META_INDEX => {
+            return search::step(txn, *may_grow == 1).map_err(GroupError::Engine);
+        }
         [command, step] if *command == META_SHARD => {
             let step = shards::Step::decode(step).ok_or(Malformed("a shard's step"))?;
             return step.apply(txn).map_err(GroupError::Engine);

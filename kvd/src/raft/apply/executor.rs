@@ -13,7 +13,7 @@ use kvd_core::keyspace::{Databases, Db, Failure, Finished, State, Txn, View};
 use kvd_core::level::{OPERATIONS_LEVEL, SHARDS_LEVEL};
 use kvd_core::resp::Reply;
 use kvd_core::storage::Store;
-use kvd_core::{crash_point, shards, storage};
+use kvd_core::{crash_point, search, shards, storage};
 use openraft::EntryPayload;
 use tokio::time::Instant;
 
@@ -243,6 +243,11 @@ impl Executor {
     /// Whether some keys may have an expiry.
     pub fn expiring(&self) -> bool {
         self.databases.as_ref().is_none_or(Databases::any_expiring)
+    }
+
+    /// Whether a database may have a search index.
+    pub(super) fn has_indexes(&self) -> bool {
+        self.databases.as_ref().is_none_or(Databases::any_indexed)
     }
 
     pub(super) fn routing(&self) -> &Arc<Routing> {
@@ -476,13 +481,10 @@ impl Progress {
         txn.begin_entry(index, position.time_ms, stamp.seed);
         txn.set_limits(stamp.limits);
         txn.set_level(position.level);
-        let removed;
-        (removed, self.expired_ms) = txn
-            .remove_due(self.expired_ms, expiry_limit)
-            .map_err(stop)?;
+        let expiry = search::remove_due(txn, self.expired_ms, expiry_limit).map_err(stop)?;
         txn.record_removals().map_err(stop)?;
-        self.due_left = removed == expiry_limit;
-        Ok(removed)
+        (self.expired_ms, self.due_left) = (expiry.floor_ms, expiry.is_unfinished);
+        Ok(expiry.removed)
     }
 
     /// Must follow the last batch of an entry.

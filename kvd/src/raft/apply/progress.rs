@@ -1,6 +1,6 @@
 //! The state machine's progress, published by its workers and read by the rest of the node.
 
-use std::sync::atomic::AtomicU64;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -60,6 +60,8 @@ pub(super) struct Shared {
     pub(super) expired: AtomicU64,
     /// Deleted collections whose pages are still in the engine.
     pub(super) garbage: AtomicU64,
+    /// A database may have a search index.
+    pub(super) has_indexes: AtomicBool,
     pub(super) timing: ApplyTiming,
     pub(super) routing: Arc<Routing>,
 }
@@ -133,6 +135,8 @@ impl Shared {
         }
         *self.expiry_floor.lock().expect("no panic while held") =
             (position.index(), executor.expiry_floor_ms());
+        self.has_indexes
+            .store(executor.has_indexes(), Ordering::Relaxed);
         let (before, now) = (self.progress.current(), Instant::now());
         // Without a new timestamp from a leader, time is still measured from the last one.
         let told = installed.is_none() && executor.stamped() != before.stamped;

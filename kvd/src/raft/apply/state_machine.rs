@@ -106,6 +106,7 @@ impl StateMachine {
             installations: AtomicU64::new(0),
             expired: AtomicU64::new(0),
             garbage: AtomicU64::new(0),
+            has_indexes: executor.has_indexes().into(),
             timing: Default::default(),
             routing: executor.routing().clone(),
         });
@@ -191,6 +192,11 @@ impl StateMachine {
     pub(crate) fn level(&self) -> u16 {
         let position = self.inner.shared.position.lock();
         position.expect("no panic while held").level
+    }
+
+    /// Whether a database may have a search index.
+    pub(crate) fn has_indexes(&self) -> bool {
+        self.inner.shared.has_indexes.load(Ordering::Relaxed)
     }
 
     /// An applied index, and the time before which no key expires in its state.

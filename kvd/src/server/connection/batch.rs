@@ -4,6 +4,7 @@
 //! batch of only reads shares one read barrier.
 
 use kvd_core::command::Flags;
+use kvd_core::command::data::search::{INDEXED_BYTES_MAX, may_write_documents};
 use kvd_core::resp::Reply;
 
 use crate::server::request::Request;
@@ -23,6 +24,8 @@ pub(super) struct Batch {
     /// `requests`.
     pub(super) order: Vec<Option<Reply>>,
     bytes: usize,
+    /// The part of them that an index may have to process.
+    indexed_bytes: usize,
     reads: usize,
     has_costly_read: bool,
     has_local_read: bool,
@@ -43,8 +46,11 @@ impl Batch {
     }
 
     /// Whether the batch must be executed before anything else joins.
-    pub(super) fn is_full(&self) -> bool {
-        self.has_local_read || self.order.len() >= COMMANDS_MAX || self.bytes >= BYTES_MAX
+    pub(super) fn is_full(&self, has_indexes: impl FnOnce() -> bool) -> bool {
+        self.has_local_read
+            || self.order.len() >= COMMANDS_MAX
+            || self.bytes >= BYTES_MAX
+            || self.indexed_bytes >= INDEXED_BYTES_MAX && has_indexes()
     }
 
     pub(super) fn has_writes(&self) -> bool {
@@ -53,6 +59,9 @@ impl Batch {
 
     pub(super) fn push(&mut self, request: Request, bytes: usize) {
         self.bytes += bytes;
+        if may_write_documents(request.spec) {
+            self.indexed_bytes += bytes;
+        }
         self.reads += usize::from(request.spec.is_read());
         self.has_costly_read |= is_costly_read(&request);
         self.has_local_read |= request.spec.has(Flags::LOCAL);

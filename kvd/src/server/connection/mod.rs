@@ -12,6 +12,7 @@ mod blocking;
 mod cut_off;
 mod dispatch;
 mod held_replies;
+mod indexes;
 mod inline_reads;
 mod pause;
 mod permissions;

@@ -41,7 +41,10 @@ impl<S: Host> Connection<S> {
             if let Some(request) = self.admit(args) {
                 self.route(request).await?;
             }
-            if self.batch.is_full() {
+            if self
+                .batch
+                .is_full(|| self.session.shared.host.has_indexes())
+            {
                 self.execute_batch().await?;
             }
         }
@@ -109,6 +112,10 @@ impl<S: Host> Connection<S> {
         {
             return Ok(());
         }
+        let changes_index = request.changes_index();
+        if changes_index && !Box::pin(self.admit_index_change(&request)).await? {
+            return Ok(());
+        }
         let bytes = request.bytes();
         let bytes_max = self.session.shared.host.limits().group_bytes_max;
         if bytes > bytes_max {
@@ -137,6 +144,10 @@ impl<S: Host> Connection<S> {
             self.session.track_batched(&request);
             self.session.reset_caching_flag(Some(spec));
             self.batch.push(request, bytes);
+            // The next request must find the documents of a dropped index gone.
+            if changes_index {
+                Box::pin(self.execute_batch()).await?;
+            }
         } else {
             Box::pin(self.execute_session(request)).await?;
         }

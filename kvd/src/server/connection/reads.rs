@@ -5,13 +5,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use kvd_core::command::data::search::{QueryContext, run_query};
+use kvd_core::command::replicated::acl::User;
 use kvd_core::command::replicated::eval::{ScriptOperation, caching_command};
 use kvd_core::command::{Call, Flags, REPLY_BYTES_MAX};
 use kvd_core::keyspace::{Db, Lookups};
 use kvd_core::level::{CACHING_LEVEL, Redis};
 use kvd_core::resp::{Protocol, Reply};
 use kvd_core::{command, storage};
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep};
 
 use super::batch::Batch;
 use super::read_checks::{ReadAttempts, failed};
@@ -31,8 +33,10 @@ use crate::server::request::Request;
 use crate::server::{Host, Shared};
 use crate::{env, scripting};
 
-/// A pipeline whose scripts have run for this long gives up its view and its permit.
-const SCRIPTS_TIME_MAX: Duration = Duration::from_millis(100);
+/// A pipeline whose scripts and queries have run for this long gives up its view and its permit.
+const SLOW_TIME_MAX: Duration = Duration::from_millis(100);
+/// How often a query looks whether its index has been filled.
+const QUERY_POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// The most reads that execute at once on an I/O thread.
 pub(super) const INLINE_READS_MAX: usize = 64;
 
@@ -163,6 +167,8 @@ impl<S: Host> Session<S> {
                 .all(|request| request.spec.is_cheap(request.args.len()));
         let mut has_cached = false;
         let mut attempts = ReadAttempts::new(level);
+        let has_query = requests.iter().any(|request| request.spec.is_query());
+        let arrived = has_query.then(Instant::now);
         loop {
             let inline = cheap && self.shared.host.reads_are_fast();
             let (reading, permit) = match self.checked_view(&mut attempts, &requests, !inline).await
@@ -180,6 +186,8 @@ impl<S: Host> Session<S> {
                 may_log: level == ReadLevel::Linearizable,
                 tracks_scripts: self.has_tracked_scripts(),
                 has_cached,
+                user: self.login.restricted().filter(|_| has_query).cloned(),
+                arrived,
             };
             let outcome = if inline {
                 let outcome = run_reads(&reading, &requests, &watched, &self.shared, how);
@@ -200,6 +208,7 @@ impl<S: Host> Session<S> {
             };
             match outcome {
                 Ok(seen) if attempts.must_repeat(seen.met_due) => {}
+                Ok(seen) if seen.must_wait => Box::pin(sleep(QUERY_POLL_INTERVAL)).await,
                 Ok(seen) if seen.needs_worker => cheap = false,
                 Ok(seen) if seen.needs_log => {
                     let count = if together { requests.len() } else { 1 };
@@ -269,6 +278,8 @@ struct Seen {
     needs_log: bool,
     /// The reply of the first request has to be spooled.
     needs_worker: bool,
+    /// The first request is a query that needs a later view.
+    must_wait: bool,
     script_reads: ScriptReads,
     missed: Vec<(Db, Bytes)>,
     replies: Vec<HeldReply>,
@@ -289,6 +300,9 @@ struct ReadOptions {
     has_cached: bool,
     lists_misses: bool,
     tracks_scripts: bool,
+    /// For queries: the client's user if it is restricted, and when the first request arrived.
+    user: Option<Arc<User>>,
+    arrived: Option<Instant>,
 }
 
 fn run_reads(
@@ -306,6 +320,8 @@ fn run_reads(
         has_cached,
         lists_misses,
         tracks_scripts,
+        user,
+        arrived,
     }: ReadOptions,
 ) -> Result<Seen, storage::Error> {
     let view = reading.view().map_err(failed)?;
@@ -319,7 +335,7 @@ fn run_reads(
         return Ok(seen);
     }
     let mut collector = Collector::new(&shared.replies, reading, protocol, may_block);
-    let (mut transaction_bytes, mut scripts_began) = (0, None);
+    let (mut transaction_bytes, mut slow_began) = (0, None);
     for (n, request) in requests.iter().enumerate() {
         let view = reading.database(request.db).map_err(failed)?;
         let call = Call {
@@ -336,6 +352,19 @@ fn run_reads(
         };
         let held = if request.spec.is_streamed() && !together {
             collector.stream(request.spec, &call, &view)?
+        } else if request.spec.is_query() {
+            let began = arrived.filter(|_| n == 0).unwrap_or_else(Instant::now);
+            slow_began.get_or_insert_with(Instant::now);
+            let context = QueryContext {
+                protocol,
+                user: user.as_deref(),
+                elapsed: &|| began.elapsed(),
+            };
+            let Some(reply) = run_query(request.spec, &call, &view, context)? else {
+                seen.must_wait = n == 0;
+                break;
+            };
+            keep(reply)
         } else if !request.spec.has(Flags::INTERPRETED) {
             keep(command::run_read(request.spec, &call, &view)?)
         } else if may_log
@@ -346,7 +375,7 @@ fn run_reads(
             break;
         } else {
             reading.become_long();
-            scripts_began.get_or_insert_with(Instant::now);
+            slow_began.get_or_insert_with(Instant::now);
             let context = ScriptContext {
                 caller: caller.as_deref(),
                 lists_reads: tracks_scripts && view.redis() >= Redis::V7_4,
@@ -369,7 +398,7 @@ fn run_reads(
             seen.missed
                 .extend(keys.map(|key| (request.db, Bytes::copy_from_slice(key))));
         }
-        let is_slow = scripts_began.is_some_and(|at| at.elapsed() >= SCRIPTS_TIME_MAX);
+        let is_slow = slow_began.is_some_and(|at| at.elapsed() >= SLOW_TIME_MAX);
         if (collector.is_full() || is_slow) && !together {
             break;
         }

@@ -21,7 +21,7 @@ use crate::server::request::Request;
 impl<S: Host> Connection<S> {
     pub(super) async fn execute_writes(&mut self, mut batch: Batch) -> Result<(), Disconnected> {
         let (requests, started, mut hold) = (&mut batch.requests, Instant::now(), Hold::default());
-        let replies = loop {
+        let mut replies = loop {
             break match self.session.propose(requests.iter(), &Watched::new()).await {
                 Ok(replies) => replies,
                 Err(BatchError::Misplaced) => {
@@ -42,6 +42,11 @@ impl<S: Host> Connection<S> {
                 Err(error) => vec![error.into_reply(); requests.len()],
             };
         };
+        if let (Some(last), Some(reply @ Reply::Ok)) = (requests.last(), replies.last_mut())
+            && last.changes_index()
+        {
+            *reply = Box::pin(self.session.finish_index_change(last)).await;
+        }
         self.session.count(requests, &replies, started);
         let protocol = self.session.protocol;
         let mut replies = requests.iter().zip(replies);

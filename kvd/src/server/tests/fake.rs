@@ -183,6 +183,10 @@ impl Host for Fake {
         self.state().fast
     }
 
+    fn has_indexes(&self) -> bool {
+        false
+    }
+
     fn leading_runtime(&self) -> Option<tokio::runtime::Handle> {
         self.state().raft.clone()
     }

@@ -1,0 +1,71 @@
+//! The reads around a request that changes a search index.
+//!
+//! Such a request names no keys, so its user's access depends on the index. And FT.DROPINDEX with DD
+//! waits twice: for a fill before it is proposed, and for the deletion before its reply.
+
+use kvd_core::command::data::search::{ACCESS_CHECK, DELETION_WAIT, deletes_documents};
+use kvd_core::command::{self, Spec};
+use kvd_core::resp::Reply;
+
+use super::socket::Disconnected;
+use super::transaction::Watched;
+use super::{Connection, Session, internal};
+use crate::server::Host;
+use crate::server::request::Request;
+
+impl<S: Host> Connection<S> {
+    /// Returns whether the request may run. Otherwise it has its error reply.
+    pub(super) async fn admit_index_change(
+        &mut self,
+        request: &Request,
+    ) -> Result<bool, Disconnected> {
+        if self.session.login.restricted().is_none() && !deletes(request) {
+            return Ok(true);
+        }
+        self.execute_batch().await?;
+        let guard = self.session.guard(true);
+        let checked = Box::pin(self.session.read_as(&ACCESS_CHECK, request));
+        let reply = guard.run(checked).await?;
+        if reply.is_error() {
+            self.session.shared.metrics.refused(request.spec);
+            self.reject(reply);
+            return Ok(false);
+        }
+        Ok(true)
+    }
+}
+
+impl<S: Host> Session<S> {
+    /// The reply to a request that has been applied without an error.
+    pub(super) async fn finish_index_change(&mut self, request: &Request) -> Reply {
+        if !deletes(request) {
+            return Reply::Ok;
+        }
+        match self.read_as(&DELETION_WAIT, request).await {
+            // A read's own error would claim that nothing was done.
+            Reply::Error(_) => Reply::error(
+                "TIMEOUT the index is dropped, but its documents may still be being deleted",
+            ),
+            reply => reply,
+        }
+    }
+
+    /// Runs the query of `spec` with the arguments of `request`.
+    async fn read_as(&mut self, spec: &'static Spec, request: &Request) -> Reply {
+        let read = Request {
+            spec,
+            grant: self.login.grant(),
+            ..request.clone()
+        };
+        match self.read_together(vec![read], Watched::new()).await.1 {
+            Ok(mut replies) => replies.pop().unwrap_or_else(internal),
+            Err(error) => error.into_reply(),
+        }
+    }
+}
+
+fn deletes(request: &Request) -> bool {
+    let args = request.args.slices();
+    let (spec, args) = command::unwrapped(request.spec, &args);
+    deletes_documents(spec, args)
+}
