@@ -24,8 +24,8 @@ pub(crate) struct Statistics {
 
 /// The reply of FT.INFO.
 ///
-/// node-redis 4 reads it by position, and fails with fewer than 21 entries. So the first eight are
-/// in Redis's order, and the parts that kvd lacks are listed with their size of zero.
+/// node-redis 4 reads it by position, so the order is that of RediSearch 2.4. Redis's sizes are of
+/// memory that an index owns. Here it owns none, and they are zero.
 pub(crate) fn describe(
     name: &[u8],
     schema: &Schema,
@@ -48,17 +48,20 @@ pub(crate) fn describe(
         ("max_doc_id", int(statistics.max_document_number)),
         ("num_terms", int(statistics.terms)),
         ("num_records", int(statistics.records)),
+        ("inverted_sz_mb", Reply::Double(0.0)),
+        ("vector_index_sz_mb", Reply::Double(0.0)),
+        ("total_inverted_index_blocks", int(0)),
         ("offset_vectors_sz_mb", Reply::Double(0.0)),
-        ("tag_overhead_sz_mb", Reply::Double(0.0)),
-        ("text_overhead_sz_mb", Reply::Double(0.0)),
-        ("geoshapes_sz_mb", Reply::Double(0.0)),
+        ("doc_table_size_mb", Reply::Double(0.0)),
+        ("sortable_values_size_mb", Reply::Double(0.0)),
+        ("key_table_size_mb", Reply::Double(0.0)),
         ("records_per_doc_avg", Reply::Double(records_per_document)),
+        ("bytes_per_record_avg", Reply::Double(0.0)),
         ("offsets_per_term_avg", Reply::Double(0.0)),
         ("offset_bits_per_record_avg", Reply::Double(0.0)),
         ("hash_indexing_failures", int(statistics.failures)),
         ("indexing", int(statistics.is_filling.into())),
         ("percent_indexed", Reply::Double(statistics.filled)),
-        ("cleaning", int(0)),
         (
             "gc_stats",
             zeros(&["bytes_collected", "total_ms_run", "total_cycles"]),
@@ -86,6 +89,7 @@ pub(crate) fn describe(
         ("last indexing error", Reply::Bulk(reason)),
         ("last indexing error key", Reply::Bulk(key)),
     ];
+    info.push(("cleaning", int(0)));
     info.push(("Index Errors", Reply::fields(errors)));
     Reply::fields(info)
 }
