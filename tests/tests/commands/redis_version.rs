@@ -164,3 +164,18 @@ fn client_list_and_info_show_the_state_of_7_4() {
         "{line}"
     );
 }
+
+#[test]
+fn hello_names_the_same_modules_as_module_list() {
+    let _shared = shared();
+    let temp = tempfile::tempdir().unwrap();
+    let mut node = Node::new(temp.path(), "node", "redb");
+    node.start();
+    let mut client = node.client();
+    until("the modules are offered", || {
+        shown(&client.call(&["MODULE", "LIST"])).contains("ReJSON")
+    });
+    let modules = shown(&client.call(&["MODULE", "LIST"]));
+    let hello = shown(&client.call(&["HELLO"]));
+    assert!(hello.contains(&modules), "{hello}");
+}

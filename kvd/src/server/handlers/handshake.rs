@@ -55,7 +55,13 @@ impl<S: Host> Session<S> {
         if !self.entry.is_sentinel {
             fields.push(("role", text(if leads { "master" } else { "replica" })));
         }
-        fields.push(("modules", Reply::Array(Vec::new())));
+        // A sentinel has no commands of modules.
+        let level = if self.entry.is_sentinel {
+            0
+        } else {
+            self.shared.host.feature_level()
+        };
+        fields.push(("modules", kvd_core::command::module_list(level)));
         Reply::fields(fields)
     }
 
