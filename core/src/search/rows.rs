@@ -40,7 +40,7 @@ pub(crate) fn aggregate(
             content,
         })?)
     })?;
-    let (total, rows) = pipeline.finish()?;
+    let (total, rows) = pipeline.finish(|| budget.check_time())?;
     let rows = rows.into_iter().map(|fields| ResultRow {
         fields: Some(fields),
         ..ResultRow::default()

@@ -76,16 +76,22 @@ impl<'a> Pipeline<'a> {
     }
 
     /// The rows, and their number after the last FILTER or GROUPBY, before LIMIT and MAX.
-    pub(crate) fn finish(mut self) -> Result<(u64, Vec<Vec<(Bytes, Reply)>>), PipelineError> {
+    /// `on_row` is called for each row that was held back, and its error ends the run.
+    pub(crate) fn finish(
+        mut self,
+        mut on_row: impl FnMut() -> Result<(), Reply>,
+    ) -> Result<(u64, Vec<Vec<(Bytes, Reply)>>), PipelineError> {
         for at in 0..self.stages.len() {
             match std::mem::replace(&mut self.stages[at], Stage::Finished) {
                 Stage::Group(mut groups) => {
                     while let Some(row) = groups.pop(&mut self.budget) {
+                        on_row()?;
                         self.feed(at + 1, row)?;
                     }
                 }
                 Stage::Sort(sorter) => {
                     for row in sorter.finish() {
+                        on_row()?;
                         self.budget.release(row.bytes());
                         self.feed(at + 1, row)?;
                     }

@@ -67,7 +67,7 @@ fn run_over(line: &str, count: usize, bytes_max: usize) -> Result<String, Reply>
             .push(&mut Document(number, DOCUMENTS[number % 4]))
             .map_err(refusal)?;
     }
-    let (total, rows) = pipeline.finish().map_err(refusal)?;
+    let (total, rows) = pipeline.finish(|| Ok(())).map_err(refusal)?;
     let field = |(name, value): &(Bytes, Reply)| format!("{}={}", name.escape_ascii(), show(value));
     let rows = rows
         .iter()
@@ -290,4 +290,15 @@ fn mutated_pipelines_never_panic() {
         accepted += usize::from(run(&line.into_iter().collect::<String>()).is_ok());
     }
     assert!(accepted > 500, "{accepted}");
+}
+
+#[test]
+fn the_time_limit_also_ends_the_steps_after_a_group_or_a_sort() {
+    for line in ["* GROUPBY 1 @title", "* SORTBY 1 @title"] {
+        let aggregate = with_args(line, |args| Aggregate::parse(args, &fuzz::schema())).unwrap();
+        let mut pipeline = aggregate.start(1 << 24);
+        pipeline.push(&mut Document(0, DOCUMENTS[0])).unwrap();
+        let result = pipeline.finish(|| Err(Reply::error("late")));
+        assert!(matches!(result, Err(PipelineError::Refused(_))), "{line}");
+    }
 }

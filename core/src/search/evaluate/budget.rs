@@ -3,6 +3,7 @@
 use std::cell::Cell;
 use std::time::Duration;
 
+use crate::resp::Reply;
 use crate::search::error::{SearchError, refusal};
 
 /// The time limit of a query without TIMEOUT. It includes the wait for a fill.
@@ -50,8 +51,16 @@ impl<'a> Budget<'a> {
     pub(in crate::search) fn spend(&self, rows: usize) -> Result<(), SearchError> {
         let unchecked = self.unchecked_rows.get() + rows;
         self.unchecked_rows.set(unchecked % ROWS_PER_CHECK);
-        if unchecked >= ROWS_PER_CHECK && !self.has_time() {
-            return refusal("Timeout limit was reached");
+        if unchecked >= ROWS_PER_CHECK {
+            self.check_time()?;
+        }
+        Ok(())
+    }
+
+    /// Reads the clock, and fails if the time is over.
+    pub(in crate::search) fn check_time(&self) -> Result<(), Reply> {
+        if !self.has_time() {
+            return Err(Reply::error("Timeout limit was reached"));
         }
         Ok(())
     }
