@@ -52,6 +52,12 @@ pub(crate) enum Scorer {
     Bm25Std,
     Bm25,
     TfIdf,
+    /// Divides by the document's length, not by the count of its most frequent word.
+    TfIdfDocNorm,
+    /// The weighted counts of the words. A union takes the best of its operands.
+    DisMax,
+    /// The index's SCORE, whatever the query.
+    DocScore,
 }
 
 impl SearchRequest {
@@ -160,6 +166,9 @@ impl<'a> SharedOptions<'a> {
                     "BM25STD" => Scorer::Bm25Std,
                     "BM25" => Scorer::Bm25,
                     "TFIDF" => Scorer::TfIdf,
+                    "TFIDF.DOCNORM" => Scorer::TfIdfDocNorm,
+                    "DISMAX" => Scorer::DisMax,
+                    "DOCSCORE" => Scorer::DocScore,
                     _ => return Err(unsupported_value("SCORER", name)),
                 };
             }
@@ -379,7 +388,7 @@ mod tests {
             "INORDER",
             "WITHPAYLOADS",
             "DIALECT 3",
-            "SCORER DISMAX",
+            "SCORER HAMMING",
             "LANGUAGE german",
             "FORMAT EXPAND",
         ] {

@@ -17,13 +17,18 @@ pub(super) fn contains(hits: &[Hit], number: u64) -> bool {
 }
 
 /// Sorts hits, and adds up the scores of those of one document.
-pub(super) fn normalize(mut hits: Vec<Hit>) -> Vec<Hit> {
+pub(super) fn normalize(hits: Vec<Hit>) -> Vec<Hit> {
+    merge(hits, |left, right| left + right)
+}
+
+/// Sorts hits, and combines the scores of those of one document.
+pub(super) fn merge(mut hits: Vec<Hit>, combine: impl Fn(f64, f64) -> f64) -> Vec<Hit> {
     // Stable, so that it merges sorted runs, and sums in the same order on every member.
     hits.sort_by_key(|hit| hit.number);
     hits.dedup_by(|next, kept| {
         let is_same = next.number == kept.number;
         if is_same {
-            kept.score += next.score;
+            kept.score = combine(kept.score, next.score);
         }
         is_same
     });

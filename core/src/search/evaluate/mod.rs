@@ -112,19 +112,24 @@ impl<'a> Searcher<'a> {
             None => found.unwrap_or_default(),
         };
         self.expired.meet_deadlines(self.view, Some(&hits));
-        for hit in &mut hits {
-            hit.score *= self.schema.score;
+        if let Some(scoring) = &self.scoring {
+            for hit in &mut hits {
+                hit.score = scoring.total(hit.score, self.schema.score);
+            }
         }
         Ok(hits)
     }
 
     /// The number of matches and the first `count`, if one range of a tree holds exactly the
-    /// matches. That costs the same for any number of them. They have no scores.
+    /// matches. That costs the same for any number of them. They all have one score.
     pub(super) fn first_matches(
         &self,
         query: &Query,
         count: usize,
     ) -> Result<Option<(u64, Vec<Hit>)>, SearchError> {
+        let score = self
+            .scoring
+            .map_or(0.0, |scoring| scoring.total(0.0, self.schema.score));
         let (tree, prefix) = match &query.filter {
             _ if query.nearest.is_some() || !self.expired.is_empty() => return Ok(None),
             Node::All => (DOCUMENTS, Vec::new()),
@@ -137,8 +142,8 @@ impl<'a> Searcher<'a> {
         let (ranks, mut hits) = (self.index.ranks(tree, &prefix)?, Vec::new());
         let first = ranks.start..ranks.end.min(ranks.start + count as u64);
         self.index.scan(tree, first, |key, _| {
-            self.budget
-                .push(&mut hits, Hit::of(terms::number_at(key, prefix.len())?))
+            let number = terms::number_at(key, prefix.len())?;
+            self.budget.push(&mut hits, Hit { number, score })
         })?;
         Ok(Some((ranks.end - ranks.start, hits)))
     }
@@ -299,16 +304,20 @@ impl<'a> Searcher<'a> {
         evaluate: impl Fn(T) -> Result<Vec<Hit>, SearchError>,
     ) -> Result<Vec<Hit>, SearchError> {
         let (mut hits, mut merged) = (Vec::new(), 0);
+        let united = |left, right| {
+            self.scoring
+                .map_or(0.0, |scoring| scoring.united(left, right))
+        };
         for operand in operands {
             let more = self.budget.holding(&hits, || evaluate(operand))?;
             hits.extend(more);
             // A merge for each of many operands would take quadratic time.
             if hits.len() > 2 * merged {
-                hits = hits::normalize(hits);
+                hits = hits::merge(hits, united);
                 merged = hits.len();
             }
         }
-        Ok(hits::normalize(hits))
+        Ok(hits::merge(hits, united))
     }
 
     /// About how many documents match `node`. A node that is cheaper on fewer candidates than on

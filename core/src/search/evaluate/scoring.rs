@@ -29,7 +29,10 @@ impl Scoring {
         );
         match self.scorer {
             Scorer::Bm25Std => libm::log(1.0 + (all - some + 0.5) / (some + 0.5)),
-            Scorer::Bm25 | Scorer::TfIdf => libm::log2(1.0 + all / some).floor(),
+            Scorer::Bm25 | Scorer::TfIdf | Scorer::TfIdfDocNorm => {
+                libm::log2(1.0 + all / some).floor()
+            }
+            Scorer::DisMax | Scorer::DocScore => 1.0,
         }
     }
 
@@ -44,6 +47,27 @@ impl Scoring {
                 // Redis's older formula ignores the document's own length.
                 Scorer::Bm25 => saturated(0.5 + 0.5 * self.mean_length),
                 Scorer::TfIdf => frequency / size.top_frequency.max(1.0),
+                Scorer::TfIdfDocNorm => frequency / size.length.max(1.0),
+                Scorer::DisMax => frequency,
+                Scorer::DocScore => 0.0,
             }
+    }
+
+    /// The score of a document that two operands of a union match.
+    pub(super) fn united(&self, left: f64, right: f64) -> f64 {
+        if self.scorer == Scorer::DisMax {
+            left.max(right)
+        } else {
+            left + right
+        }
+    }
+
+    /// The score of a match, from that of its words and the index's SCORE.
+    pub(super) fn total(&self, of_words: f64, of_index: f64) -> f64 {
+        match self.scorer {
+            Scorer::DisMax => of_words,
+            Scorer::DocScore => of_index,
+            _ => of_words * of_index,
+        }
     }
 }

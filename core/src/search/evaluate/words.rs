@@ -274,7 +274,8 @@ impl Searcher<'_> {
             let size = sizes[&hit.number];
             for forms in words.chunk_by(|left, right| left.word == right.word) {
                 let frequency = forms.iter().map(|form| f64::from(form.frequency)).sum();
-                hit.score += scoring.score(rarities[forms[0].word as usize], frequency, size);
+                let score = scoring.score(rarities[forms[0].word as usize], frequency, size);
+                hit.score = scoring.united(hit.score, score);
             }
         }
         Ok(())
