@@ -33,6 +33,8 @@ pub(crate) struct SearchRequest {
     pub(crate) offset: usize,
     pub(crate) limit: usize,
     pub(crate) scorer: Scorer,
+    /// Stems the words of the query, in place of the index's language.
+    pub(crate) language: Option<Language>,
     /// Zero asks for no limit.
     pub(crate) timeout_ms: Option<u64>,
 }
@@ -89,7 +91,7 @@ impl SearchRequest {
                     filters.push(parse_filter(option, &mut args, schema)?);
                     at_most(filters.len(), FIELDS_MAX, "filters")?;
                 }
-                _ => shared.parse(word, &mut args, schema)?,
+                _ => shared.parse(word, &mut args)?,
             }
         }
         let mut query = Query::parse(text, schema, &shared.syntax)?;
@@ -112,6 +114,7 @@ impl SearchRequest {
             offset,
             limit,
             scorer: shared.scorer,
+            language: shared.language,
             timeout_ms: shared.timeout_ms,
         })
     }
@@ -121,6 +124,7 @@ impl SearchRequest {
 pub(super) struct SharedOptions<'a> {
     pub(super) syntax: Syntax<'a>,
     pub(super) scorer: Scorer,
+    pub(super) language: Option<Language>,
     pub(super) timeout_ms: Option<u64>,
 }
 
@@ -133,6 +137,7 @@ impl Default for SharedOptions<'_> {
         Self {
             syntax,
             scorer: Scorer::default(),
+            language: None,
             timeout_ms: None,
         }
     }
@@ -140,12 +145,7 @@ impl Default for SharedOptions<'_> {
 
 impl<'a> SharedOptions<'a> {
     /// Parses the option that starts with `word`, or refuses it.
-    pub(super) fn parse(
-        &mut self,
-        word: &[u8],
-        args: &mut Arguments<'a>,
-        schema: &Schema,
-    ) -> Result<(), Reply> {
+    pub(super) fn parse(&mut self, word: &[u8], args: &mut Arguments<'a>) -> Result<(), Reply> {
         match keyword(word).as_str() {
             "VERBATIM" => self.syntax.is_verbatim = true,
             "NOSTOPWORDS" => self.syntax.keeps_stop_words = true,
@@ -174,12 +174,8 @@ impl<'a> SharedOptions<'a> {
             }
             "LANGUAGE" => {
                 let name = args.value("LANGUAGE")?;
-                if Language::find(name) != Some(schema.language) {
-                    let (name, own) = (shown(name), schema.language.name());
-                    return Err(unsupported(&format!(
-                        "LANGUAGE {name} on an index in {own}"
-                    )));
-                }
+                self.language =
+                    Some(Language::find(name).ok_or_else(|| unsupported_value("LANGUAGE", name))?);
             }
             "FORMAT" => match args.value("FORMAT")? {
                 format if is(format, "STRING") => {}
@@ -389,7 +385,7 @@ mod tests {
             "WITHPAYLOADS",
             "DIALECT 3",
             "SCORER HAMMING",
-            "LANGUAGE german",
+            "LANGUAGE chinese",
             "FORMAT EXPAND",
         ] {
             assert_refused(parse(&format!("* {option}")), &format!("ERR {option} "));

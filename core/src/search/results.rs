@@ -48,7 +48,8 @@ pub(crate) fn search(
         definition,
         budget,
         is_scored.then_some(request.scorer),
-    )?;
+    )?
+    .stemming_in(request.language);
     let is_in_index_order = request.keys.is_none() && (wanted == 0 || request.sort.is_none());
     let first = if is_in_index_order {
         searcher.first_matches(&request.query, wanted)?

@@ -27,7 +27,7 @@ pub(crate) fn aggregate(
     protocol: Protocol,
 ) -> Result<Reply, SearchError> {
     let scorer = request.adds_scores.then_some(request.scorer);
-    let searcher = &Searcher::new(view, definition, budget, scorer)?;
+    let searcher = &Searcher::new(view, definition, budget, scorer)?.stemming_in(request.language);
     let hits = searcher.matches(&request.query, None)?;
     let mut pipeline = request.start(budget.room());
     searcher.summaries(&hits, |hit, summary| {
@@ -45,7 +45,12 @@ pub(crate) fn aggregate(
         fields: Some(fields),
         ..ResultRow::default()
     });
-    Ok(reply(total, rows.collect(), protocol))
+    let all = reply(total, rows.collect(), protocol);
+    Ok(if request.has_cursor {
+        Reply::Array(vec![all, Reply::Int(0)])
+    } else {
+        all
+    })
 }
 
 impl<'a> Matched<'_, 'a> {

@@ -15,6 +15,7 @@ use bytes::Bytes;
 
 use super::query::Query;
 use super::request::Scorer;
+use super::text::Language;
 use crate::keyspace::Failure;
 use crate::resp::Reply;
 
@@ -26,6 +27,10 @@ pub(crate) struct Aggregate {
     pub(crate) scorer: Scorer,
     /// Without ADDSCORES, nothing calls [`Match::score`].
     pub(crate) adds_scores: bool,
+    /// Stems the words of the query, in place of the index's language.
+    pub(crate) language: Option<Language>,
+    /// WITHCURSOR. The first reply has all rows and a finished cursor, so no member keeps any state.
+    pub(crate) has_cursor: bool,
     /// Zero asks for no limit.
     pub(crate) timeout_ms: Option<u64>,
     plan: plan::Plan,

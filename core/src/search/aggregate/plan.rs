@@ -95,16 +95,20 @@ impl Aggregate {
         let mut args = Arguments::new(args);
         let text = args.value("the query")?;
         let mut shared = SharedOptions::default();
-        let (mut clauses, mut adds_scores) = (Vec::new(), false);
+        let (mut clauses, mut adds_scores, mut has_cursor) = (Vec::new(), false, false);
         while let Some(word) = args.next() {
             let option = keyword(word);
             if option == "ADDSCORES" {
                 adds_scores = true;
+            } else if option == "WITHCURSOR" {
+                has_cursor = true;
+            } else if has_cursor && matches!(option.as_str(), "COUNT" | "MAXIDLE") {
+                args.count(&option)?;
             } else if let Some(clause) = parse_clause(&option, &mut args)? {
                 clauses.push(clause);
                 at_most(clauses.len(), STEPS_MAX, "steps")?;
             } else {
-                shared.parse(word, &mut args, schema)?;
+                shared.parse(word, &mut args)?;
             }
         }
         // Clients write options in the order of their calls, and Redis sorts before it cuts.
@@ -131,6 +135,8 @@ impl Aggregate {
             query,
             scorer,
             adds_scores,
+            language: shared.language,
+            has_cursor,
             timeout_ms,
             plan,
         })

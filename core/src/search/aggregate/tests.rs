@@ -240,7 +240,7 @@ fn only_what_is_kept_counts_against_the_memory_limit() {
 fn bad_and_unsupported_steps_are_refused() {
     let doubling = "* APPLY 'x' AS a".to_owned() + &" APPLY format('%s%s',@a,@a) AS a".repeat(40);
     for (line, part) in [
-        ("* WITHCURSOR", "WITHCURSOR is not supported"),
+        ("* WITHSCHEMA", "WITHSCHEMA is not supported"),
         ("* GROUPBY 0 REDUCE COLLECT 0", "COLLECT is not supported"),
         ("* APPLY timefmt(1) AS a", "timefmt is not supported"),
         ("* APPLY substr(1) AS a", "Invalid arguments"),

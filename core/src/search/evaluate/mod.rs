@@ -29,6 +29,7 @@ use super::index::{DOCUMENTS, Index, POSTINGS, SortValue, Summary, terms};
 use super::query::{Node, Pattern, Query};
 use super::request::Scorer;
 use super::schema::Schema;
+use super::text::Language;
 use crate::keyspace::{Failure, View};
 
 /// Reading a document takes as long as a scan of this many rows, or longer.
@@ -46,6 +47,8 @@ pub(super) struct Searcher<'a> {
     pub(super) index: Index<'a>,
     pub(super) budget: &'a Budget<'a>,
     expired: Expired,
+    /// Stems the words of the query.
+    language: Language,
     /// `None` if nothing shows or sorts by the scores.
     scoring: Option<Scoring>,
     /// The sizes of the documents that were scored so far.
@@ -71,6 +74,7 @@ impl<'a> Searcher<'a> {
             expired: Expired::read(view, &index, &definition.schema)?,
             index,
             budget,
+            language: definition.schema.language,
             scoring: scorer.map(|scorer| Scoring {
                 scorer,
                 documents,
@@ -79,6 +83,12 @@ impl<'a> Searcher<'a> {
             sizes: RefCell::default(),
             distances: RefCell::default(),
         })
+    }
+
+    /// Applies a request's LANGUAGE.
+    pub(super) fn stemming_in(mut self, language: Option<Language>) -> Self {
+        self.language = language.unwrap_or(self.language);
+        self
     }
 
     /// The documents that have not expired.

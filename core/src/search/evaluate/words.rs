@@ -176,7 +176,11 @@ impl Searcher<'_> {
                     is_stemmed: true, ..
                 },
             ) => {
-                let stem = self.schema.language.stem(word);
+                let stem = self.language.stem(word);
+                // An index in another language may keep the word under another stem.
+                if stem[..] != word[..] && self.schema.language.stem(word) != stem {
+                    visit_word(word)?;
+                }
                 // The stem of a stem may be shorter still, and the stem is a form all the same.
                 if self.schema.language.stem(&stem) != stem {
                     visit_word(&stem)?;
