@@ -268,6 +268,7 @@ impl Parser<'_> {
     }
 
     fn phrase(&mut self) -> Parsed {
+        let offset = self.scanner.offset() + 1;
         let quoted = self.scanner.quoted()?;
         if quoted.is_empty() {
             return self.word(Pattern::Exact(Vec::new())).map(Some);
@@ -290,7 +291,8 @@ impl Parser<'_> {
         });
         let fields = self.fields.clone();
         Ok(match words.len() {
-            0 => None,
+            // Leaving it out would widen a query that asks for an exact value.
+            0 => return Err(self.scanner.error_at("Syntax error", offset)),
             _ if fields.is_empty() => Some(Node::NOTHING),
             1 => Some(Node::Word {
                 fields,
