@@ -187,6 +187,30 @@ pub(crate) fn definitions(view: &View<'_>) -> Result<Vec<(Db, Definition)>, Fail
     Ok(all)
 }
 
+/// What a client needs to create an index again elsewhere.
+#[derive(Debug, Clone)]
+pub struct Recipe {
+    pub db: Db,
+    pub name: Bytes,
+    /// The arguments of FT.CREATE after the name, as [`create_args`](super::create_args) gives them.
+    pub args: Vec<Bytes>,
+    pub aliases: Vec<Bytes>,
+}
+
+/// The recipes of all visible indexes. They lack SKIPINITIALSCAN, since the documents exist first.
+pub fn recipes(view: &View<'_>) -> Result<Vec<Recipe>, Failure> {
+    let recipe = |(db, mut index): (Db, Definition)| {
+        Arc::make_mut(&mut index.schema).skips_initial_scan = false;
+        Recipe {
+            db,
+            args: index.schema.to_args(),
+            name: index.name,
+            aliases: index.aliases,
+        }
+    };
+    Ok(definitions(view)?.into_iter().map(recipe).collect())
+}
+
 /// Creates those of `definitions` that are missing, with their aliases.
 pub(crate) fn restore(
     txn: &mut Txn<'_>,

@@ -36,6 +36,7 @@ mod vector;
 pub(crate) use error::SearchError;
 pub(crate) use evaluate::Budget;
 pub use info::create_args;
+pub use manage::{Recipe, recipes};
 #[doc(hidden)]
 pub use query::fuzz::fuzz_queries;
 pub(crate) use results::search;

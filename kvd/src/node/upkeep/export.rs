@@ -11,6 +11,7 @@ use kvd_core::command::session::sync::SHARDED;
 use kvd_core::keyspace::{View, snapshot};
 use kvd_core::rdb::export;
 use kvd_core::resp::Reply;
+use kvd_core::search;
 use kvd_core::shards::Label;
 use kvd_core::storage::Store;
 
@@ -113,8 +114,14 @@ fn write(
         tracing::warn!("export: {warning}");
     }
     let shard = label.map_or(String::new(), |label| format!("shard: {label}; "));
+    let indexes = match search::recipes(&view).map_err(io::Error::other)?.len() {
+        count @ 1.. if !options.omit_keys => format!(
+            "; warning: search indexes are left out ({count}), so create them again with FT.CREATE"
+        ),
+        _ => String::new(),
+    };
     Ok(Some(format!(
-        "{shard}log index: {}; {summary}",
+        "{shard}log index: {}; {summary}{indexes}",
         position.index()
     )))
 }

@@ -7,6 +7,7 @@ use kvd_core::rdb::file::Key;
 
 use super::cluster::Topology;
 use super::file::FileSource;
+use super::indexes::{self, Index, Listing};
 use super::merge::Merge;
 use super::redis::Redis;
 use super::skip::{Misfit, named};
@@ -17,6 +18,10 @@ pub(super) trait Sink {
     fn key(&mut self, key: &Key, value: Value<'_>) -> rdb::Result<Option<String>>;
     /// Returns the reason if the library does not fit.
     fn library(&mut self, code: &[u8]) -> Option<String>;
+    /// Returns the reason if the search index does not fit.
+    fn index(&mut self, _index: &Index) -> Option<String> {
+        None
+    }
     /// Follows each such reason. An error stops the reading.
     fn misfit(&mut self, misfit: Misfit) -> Result<()>;
     /// Reports something that the user should know about the source.
@@ -72,6 +77,7 @@ impl Dataset {
                     .warning()
                     .into_iter()
                     .for_each(|text| merge.note(text));
+                add_indexes(&mut merge, topology)?;
                 for shard in &topology.shards {
                     merge.next_shard(shard);
                     Redis::connect(&shard.endpoint)?.scan(label, limits, &mut merge)?;
@@ -117,6 +123,31 @@ pub(super) fn add_library(sink: &mut dyn Sink, place: String, code: &[u8]) -> Re
         Some(reason) => sink.misfit(Misfit::of_library(place, code, &reason)),
         None => Ok(()),
     }
+}
+
+/// Offers the servers' search indexes to the sink, and reports those that do not fit. Returns whether
+/// the source has listed them. All shards of a Redis Cluster have the same.
+pub(super) fn add_indexes(sink: &mut dyn Sink, topology: &Topology) -> Result<bool> {
+    let source = &topology.shards[0].endpoint;
+    let listed = match indexes::list(&mut Redis::connect(source)?)? {
+        Listing::Indexes(listed) => listed,
+        Listing::Unknown => return Ok(false),
+        Listing::Forbidden => {
+            sink.note(indexes::NOT_LISTED.into());
+            return Ok(false);
+        }
+    };
+    for index in &listed {
+        match sink.index(index) {
+            Some(reason) => sink.misfit(Misfit {
+                place: source.to_string(),
+                key: None,
+                reason: format!("{}: {reason}", index.named()),
+            })?,
+            None => sink.note(indexes::ALIASES_LEFT_OUT.into()),
+        }
+    }
+    Ok(true)
 }
 
 pub(super) fn expires_by(key: &Key, time_ms: u64) -> bool {

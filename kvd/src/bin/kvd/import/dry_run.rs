@@ -2,11 +2,13 @@
 
 use kvd::env::{Clock as _, SystemClock};
 use kvd_core::keyspace::Limits;
+use kvd_core::level::FEATURE_LEVEL;
 use kvd_core::rdb;
 use kvd_core::rdb::Value;
 use kvd_core::rdb::file::Key;
 
 use super::dataset::{Dataset, Sink, expires_by};
+use super::indexes::Index;
 use super::load::Libraries;
 use super::shards::{Owners, Targets, common_limits};
 use super::skip::{Misfit, key_misfit};
@@ -16,6 +18,9 @@ use super::{Failed, Import, Result};
 
 struct Checker {
     limits: Limits,
+    /// The lowest feature level of the shards.
+    level: u16,
+    shards: usize,
     clock: Clock,
     libraries: Libraries,
     summary: Summary,
@@ -37,8 +42,12 @@ impl Import {
                 )
             }
         };
+        let known = targets.as_deref().unwrap_or_default();
+        let levels = known.iter().map(|target| target.level);
         let mut checker = Checker {
             limits,
+            level: levels.min().unwrap_or(FEATURE_LEVEL),
+            shards: known.len(),
             clock,
             libraries: Libraries::default(),
             summary: Summary::default(),
@@ -92,7 +101,7 @@ impl Import {
 impl Sink for Checker {
     fn key(&mut self, key: &Key, value: Value<'_>) -> rdb::Result<Option<String>> {
         let mut found = None;
-        let of_value = value.read(|kind, _| {
+        let of_value = value.at_level(self.level).read(|kind, _| {
             found = Some(kind);
             Ok(())
         })?;
@@ -110,6 +119,12 @@ impl Sink for Checker {
     fn library(&mut self, code: &[u8]) -> Option<String> {
         let misfit = self.libraries.add(code, self.limits);
         self.summary.libraries += usize::from(misfit.is_none());
+        misfit
+    }
+
+    fn index(&mut self, index: &Index) -> Option<String> {
+        let misfit = index.misfit(self.level, self.shards);
+        self.summary.indexes += usize::from(misfit.is_none());
         misfit
     }
 

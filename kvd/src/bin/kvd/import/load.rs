@@ -12,6 +12,7 @@ use kvd_core::rdb::{ITEM_ROOM_BYTES, Value};
 
 use super::Result;
 use super::dataset::{Sink, discard, expires_by};
+use super::indexes::Index;
 use super::session::Batch;
 use super::skip::{Misfit, key_misfit};
 use super::summary::Summary;
@@ -41,6 +42,8 @@ pub(super) struct Loader<'a> {
     /// One for each shard.
     batches: Vec<Batch>,
     libraries: Libraries,
+    /// The commands that create the search indexes.
+    indexes: Batch,
     summary: Summary,
 }
 
@@ -57,16 +60,17 @@ impl<'a> Loader<'a> {
             expired_ms,
             skip,
             libraries: Libraries::default(),
+            indexes: Batch::default(),
             summary: Summary::default(),
         }
     }
 
-    /// Loads the last keys, and returns the records of the libraries.
+    /// Loads the last keys, and returns the records of the search indexes and the libraries.
     pub(super) fn finish(self) -> Result<(Batch, Summary)> {
         for (shard, batch) in self.batches.into_iter().enumerate() {
             self.destination.load(shard, batch)?;
         }
-        let mut libraries = Batch::default();
+        let mut libraries = self.indexes;
         self.libraries.write(&mut libraries.records);
         Ok((libraries, self.summary))
     }
@@ -120,6 +124,15 @@ impl Sink for Loader<'_> {
     fn library(&mut self, code: &[u8]) -> Option<String> {
         let misfit = self.libraries.add(code, self.destination.limits());
         self.summary.libraries += usize::from(misfit.is_none());
+        misfit
+    }
+
+    fn index(&mut self, index: &Index) -> Option<String> {
+        let misfit = index.misfit(self.destination.level(), self.destination.shards());
+        if misfit.is_none() {
+            index.write(self.destination.now_ms(), &mut self.indexes);
+            self.summary.indexes += 1;
+        }
         misfit
     }
 

@@ -11,6 +11,7 @@ use kvd_core::rdb::file::Key;
 use super::Result;
 use super::cluster::Shard;
 use super::dataset::{Sink, discard, expires_by};
+use super::indexes::Index;
 use super::skip::Misfit;
 use crate::client::SlotSet;
 
@@ -115,6 +116,10 @@ impl Sink for Merge<'_> {
                 .insert(library.name, (code.to_vec(), self.source.clone()));
         }
         self.sink.library(code)
+    }
+
+    fn index(&mut self, index: &Index) -> Option<String> {
+        self.sink.index(index)
     }
 
     fn misfit(&mut self, misfit: Misfit) -> Result<()> {

@@ -11,6 +11,7 @@ mod control;
 mod dataset;
 mod dry_run;
 mod file;
+mod indexes;
 mod live;
 mod load;
 mod merge;

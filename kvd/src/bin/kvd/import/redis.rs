@@ -271,20 +271,20 @@ impl Redis {
     }
 
     /// Returns whether the server has this database. Some forbid even SELECT 0.
-    fn select(&mut self, db: u64) -> Result<bool> {
+    pub(super) fn select(&mut self, db: u64) -> Result<bool> {
         if db != self.db && !self.try_call(&["SELECT", &db.to_string()])?.is_error() {
             self.db = db;
         }
         Ok(db == self.db)
     }
 
-    fn try_call(&mut self, args: &[&str]) -> Result<Reply> {
+    pub(super) fn try_call(&mut self, args: &[impl AsRef<[u8]>]) -> Result<Reply> {
         self.client
             .call(args)
             .map_err(|error| Failed::broken(&self.name, error))
     }
 
-    fn call(&mut self, args: &[&str]) -> Result<Reply> {
+    pub(super) fn call(&mut self, args: &[&str]) -> Result<Reply> {
         self.send(args)?;
         self.receive()
     }

@@ -20,6 +20,8 @@ pub(super) fn rewrite<'a>(name: &[u8], args: &[&'a [u8]], level: u16) -> Vec<Arg
         (b"HPEXPIREAT", _) => fields_last(args, 1).map(|args| vec![args]),
         (b"HSETEX", _) => fields_last(args, 2).map(|args| vec![args]),
         (b"XADD" | b"XTRIM", [key, rest @ ..]) => Some(add_and_trim(key, rest, has_producers)),
+        // The internal names of the commands of search.
+        ([b'_', b'F', b'T', b'.', ..], rest) => Some(vec![[&[&args[0][1..]][..], rest].concat()]),
         _ => None,
     };
     rewritten.unwrap_or_else(|| vec![args.to_vec()])

@@ -15,9 +15,10 @@ pub(super) struct Summary {
     databases: BTreeSet<u64>,
     expiring: u64,
     pub(super) expired: u64,
-    /// The keys, libraries and commands that do not fit.
+    /// The keys, libraries, indexes and commands that do not fit.
     pub(super) skipped: u64,
     pub(super) libraries: usize,
+    pub(super) indexes: usize,
     pub(super) notes: BTreeSet<String>,
 }
 
@@ -58,6 +59,9 @@ impl fmt::Display for Summary {
             self.databases.len(),
             self.libraries
         )?;
+        if self.indexes > 0 {
+            write!(f, "\n  search indexes: {}", self.indexes)?;
+        }
         self.notes
             .iter()
             .try_for_each(|note| write!(f, "\nwarning: {note}"))

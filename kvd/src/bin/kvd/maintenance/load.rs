@@ -1,6 +1,7 @@
 //! `kvd snapshot load` and `kvd archive load`: copy keys into a running cluster.
 //!
-//! Each key is one RESTORE from an ordinary client, so nothing but those keys can change.
+//! Each key is one RESTORE from an ordinary client, so no other key can change. Missing search indexes
+//! are created after the last key.
 
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStrExt as _;
@@ -9,11 +10,13 @@ use kvd::env::{Clock as _, SystemClock};
 use kvd::offline::archive::Rebuilt;
 use kvd::{exit, progress};
 use kvd_core::keyspace::encoding::Place;
-use kvd_core::keyspace::{DATABASES, Failure, Kind, RecordMeta, SlotRange, View, slot};
+use kvd_core::keyspace::{DATABASES, Db, Failure, Kind, RecordMeta, SlotRange, View, slot};
 use kvd_core::rdb;
 use kvd_core::resp::{Reply, glob};
+use kvd_core::search::{self, Recipe};
 use tempfile::TempDir;
 
+use super::load_indexes::IndexLoader;
 use super::remote::Remote;
 use super::scratch::ScratchFlags;
 use crate::Failed;
@@ -77,6 +80,8 @@ pub(super) struct Loader<'a> {
     failed: u64,
     /// The keys of lost slots.
     unserved: u64,
+    /// The source's indexes in the selected databases.
+    indexes: Vec<Recipe>,
 }
 
 fn slots(text: &str) -> Result<SlotSet, &'static str> {
@@ -134,15 +139,26 @@ impl LoadFlags {
             expired: 0,
             failed: 0,
             unserved: 0,
+            indexes: Vec::new(),
         };
         let loaded = fill(&mut loader);
         if !loader.has_begun {
             return loaded;
         }
         loader.report();
-        loaded.map_err(|failed| failed.with_hint(Some("it is safe to run the command again")))?;
+        let indexes_left_out = loaded
+            .and_then(|()| {
+                IndexLoader::new(&mut loader.cluster, &loader.node, self.dry_run)
+                    .load(&loader.indexes)
+            })
+            .map_err(|failed| failed.with_hint(Some("it is safe to run the command again")))?;
         let (count, hint) = match (loader.failed, loader.unserved) {
-            (0, 0) => return Ok(()),
+            (0, 0) if indexes_left_out == 0 => return Ok(()),
+            (0, 0) => {
+                let text =
+                    format!("search indexes or aliases that are left out: {indexes_left_out}");
+                return Err(Failed::new(1, text));
+            }
             (count, 0) => (
                 count,
                 "raise --max-entry-bytes for long values, or use `restore` instead of `load`",
@@ -194,7 +210,12 @@ impl Loader<'_> {
         self.has_begun = true;
         source.read(0, |all| {
             let mut views = Vec::from_iter(all.databases_in_use().map_err(unreadable)?);
-            views.retain(|view| self.flags.db.is_none_or(|db| db == view.db().number()));
+            let chosen = self.flags.db;
+            let is_chosen = |db: Db| chosen.is_none_or(|chosen| chosen == db.number());
+            views.retain(|view| is_chosen(view.db()));
+            let indexes = search::recipes(all).map_err(unreadable)?.into_iter();
+            self.indexes
+                .extend(indexes.filter(|index| is_chosen(index.db)));
             let total: Result<u64, _> = views.iter().map(View::len).sum();
             let bar = progress::items("loading", Some(total.map_err(unreadable)?));
             for view in &views {

@@ -6,6 +6,7 @@ mod archive;
 mod archive_shards;
 mod backend;
 mod load;
+mod load_indexes;
 mod log;
 mod member;
 mod remote;

@@ -10,7 +10,7 @@ use kvd_core::resp::number;
 use crate::client::retry::check_stop;
 use crate::import::dataset::{Sink, add_library, offer_key};
 use crate::import::skip::{Misfit, named};
-use crate::import::{Failed, Result};
+use crate::import::{Failed, Result, indexes};
 
 /// The fields that only the nodes of a cluster write: Valkey's, Redis 8.4's and kvd's.
 const CLUSTER_FIELDS: [&[u8]; 3] = [b"slot-info", b"cluster-asm-task", b"kvd-shard"];
@@ -70,8 +70,7 @@ pub(in crate::import) fn read_rdb(
             Ok(Record::ModuleData(module)) => match module.as_str() {
                 // It holds nothing that documents need.
                 "ReJSON-RL" => {}
-                "ft_index0" | "scdtype00" => sink
-                    .note("search indexes are left out; create them again with FT.CREATE".into()),
+                "ft_index0" | "scdtype00" => sink.note(indexes::LEFT_OUT.into()),
                 _ => sink.note(format!(
                     "the global data of the module type {module} is left out"
                 )),

@@ -23,7 +23,7 @@ use crate::import::session::{Batch, DERIVING_WEIGHT};
 use crate::import::skip::{Misfit, Skipped};
 use crate::import::spool_dir::spool_failed;
 use crate::import::translate::Translator;
-use crate::import::{Failed, Import, Result};
+use crate::import::{Failed, Import, Result, indexes};
 use crate::plugin::built_in;
 
 const REPAIR: &str =
@@ -39,6 +39,7 @@ pub(super) struct Replay<'a> {
     misfits: Vec<Misfit>,
     notes: Vec<String>,
     has_relative_ttls: bool,
+    has_indexes: bool,
     pub(super) is_sharded: bool,
     /// The number of whole commands so far.
     pub(super) commands: u64,
@@ -76,6 +77,7 @@ impl<'a> Replay<'a> {
             misfits: Vec::new(),
             notes: Vec::new(),
             has_relative_ttls: false,
+            has_indexes: false,
             is_sharded: false,
             commands: 0,
         })
@@ -124,6 +126,9 @@ impl<'a> Replay<'a> {
             self.notes.push(format!(
                 "{name} has relative TTLs, which count from now, as when Redis loads it"
             ));
+        }
+        if self.has_indexes {
+            self.notes.push(indexes::LEFT_OUT.into());
         }
         Ok(Replayed {
             file,
@@ -202,6 +207,16 @@ impl<'a> Replay<'a> {
             return slots
                 .try_for_each(|slot| self.keyspace.scratch.clear_slot(slot).map_err(failed));
         }
+        let verb = args[0].to_ascii_uppercase();
+        match verb.strip_prefix(b"_").unwrap_or(&verb) {
+            // It is replayed only because a drop with DD deletes its documents.
+            b"FT.CREATE" | b"FT._CREATEIFNX" => self.has_indexes = true,
+            // These change no key, and would fail for an index of the preamble.
+            verb if verb.starts_with(b"FT.") && changes_only_definition(&verb[3..]) => {
+                return Ok(());
+            }
+            _ => {}
+        }
         let place = || format!("{name}: offset {offset}");
         self.has_relative_ttls |= has_relative_ttl(&args);
         (translator.add(&args, &mut self.skipped, &mut self.batch))
@@ -256,6 +271,12 @@ fn failed(failure: Failure) -> Failed {
         Failure::Answer(reply) => Failed::refused(text(&reply).trim_start_matches("ERR ")),
         Failure::Engine(error) => spool_failed(error),
     }
+}
+
+/// `verb` is the name of a command of search, without `FT.`.
+fn changes_only_definition(verb: &[u8]) -> bool {
+    let verb = verb.strip_prefix(b"_").unwrap_or(verb);
+    verb.starts_with(b"ALTER") || verb.starts_with(b"ALIAS")
 }
 
 /// Redis makes TTLs absolute when it logs them, except those of RESTORE before 7.0.

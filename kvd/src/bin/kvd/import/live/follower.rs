@@ -18,6 +18,7 @@ use super::watch::Watch;
 use super::{POLL, Stop};
 use crate::client::retry::check_stop;
 use crate::import::cluster::Topology;
+use crate::import::dataset::add_indexes;
 use crate::import::file::{Form, read_rdb};
 use crate::import::load::Loader;
 use crate::import::merge::Merge;
@@ -25,7 +26,7 @@ use crate::import::redis::stale_replica;
 use crate::import::session::{Batch, Session};
 use crate::import::skip::{Misfit, Skipped};
 use crate::import::target::Target;
-use crate::import::{Failed, Import, pause};
+use crate::import::{Failed, Import, indexes, pause};
 
 type Result<T> = std::result::Result<T, Stop>;
 
@@ -286,6 +287,8 @@ impl<'a, 'w> Follower<'a, 'w> {
         // Expired keys stay: the stream may still make them persistent.
         let mut loader = Loader::new(self.session, 0, skip);
         let (mut merge, mut positions) = (Merge::new(&mut loader), Vec::new());
+        // The list may be newer than the snapshot, but the stream's forms of FT.* can be repeated.
+        let has_listed = add_indexes(&mut merge, &self.watch.topology)?;
         for (n, (position, size)) in starts.into_iter().enumerate() {
             merge.next_shard(&self.watch.topology.shards[n]);
             let name = self.watch.topology.shards[n].endpoint.to_string();
@@ -310,7 +313,10 @@ impl<'a, 'w> Follower<'a, 'w> {
             let db = facts?.stream_db;
             positions.push(Position { db, ..position });
         }
-        let (libraries, summary) = loader.finish()?;
+        let (libraries, mut summary) = loader.finish()?;
+        if has_listed {
+            summary.notes.remove(indexes::LEFT_OUT);
+        }
         for (n, position) in positions.into_iter().enumerate() {
             self.streams[n].commands =
                 commands(&self.watch.topology, n, position, &self.session.target);
