@@ -375,6 +375,13 @@ fn credentials_are_not_printed() {
 
 /// A server that refuses every command, and hands over the connections that send PSYNC.
 fn primary() -> (String, Receiver<(String, TcpStream)>) {
+    primary_with(|_| None)
+}
+
+/// The same, except for the requests to which `reply` gives one.
+pub(super) fn primary_with(
+    reply: fn(&str) -> Option<String>,
+) -> (String, Receiver<(String, TcpStream)>) {
     let (listener, (sender, replicas)) =
         (TcpListener::bind("127.0.0.1:0").unwrap(), mpsc::channel());
     let url = format!("redis://{}", listener.local_addr().unwrap());
@@ -386,7 +393,8 @@ fn primary() -> (String, Receiver<(String, TcpStream)>) {
             if args.starts_with("PSYNC") {
                 return sender.send((args, socket)).ok();
             }
-            (&socket).write_all(b"-ERR unknown command\r\n").ok()?;
+            let reply = reply(&args).unwrap_or_else(|| "-ERR unknown command\r\n".to_owned());
+            (&socket).write_all(reply.as_bytes()).ok()?;
         }
     };
     std::thread::spawn(move || {

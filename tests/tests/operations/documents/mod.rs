@@ -1,5 +1,9 @@
 //! JSON documents through a restart, an export, an import and a move between shards.
 
+mod corpus;
+mod indexes;
+mod tools;
+
 use kvd_tests::shards::{add, move_slots, start};
 use kvd_tests::{cluster, done, shared, text};
 
