@@ -13,6 +13,7 @@ use rand::rngs::StdRng;
 use rand::{Rng as _, SeedableRng as _};
 
 use super::collections::Collections;
+use super::documents::Author;
 use super::report::Report;
 
 /// A client switches to another node after this long without a reply.
@@ -37,6 +38,8 @@ pub(super) struct Shared<'a> {
     pub(super) record: Mutex<Record>,
     /// The workloads on collections and scripts, if they run too.
     pub(super) collections: Option<&'a Collections>,
+    /// The clients that write and query indexed documents.
+    pub(super) authors: &'a [Mutex<Author>],
     pub(super) report: &'a Mutex<Report>,
     pub(super) stop: AtomicBool,
     values: AtomicU64,
@@ -49,6 +52,7 @@ impl<'a> Shared<'a> {
             addrs,
             record: Mutex::default(),
             collections: None,
+            authors: &[],
             report,
             stop: AtomicBool::new(false),
             values: AtomicU64::new(0),

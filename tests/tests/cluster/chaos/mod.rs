@@ -7,6 +7,7 @@ mod clients;
 mod cluster;
 mod collections;
 mod disks;
+mod documents;
 mod faults;
 mod membership;
 mod report;
@@ -30,6 +31,7 @@ use self::clients::{Shared, Worker};
 use self::cluster::Cluster;
 use self::collections::Collections;
 use self::disks::Mount;
+use self::documents::Author;
 use self::faults::{Deck, FAULTS};
 use self::report::Report;
 
@@ -104,8 +106,11 @@ impl Stretch<'_> {
         let mut cluster = Cluster::start(temp.path(), &engines, self.report);
         let addrs = cluster.nodes.iter().map(Node::preferred_addr).collect();
         let collections = Collections::create(&mut cluster.nodes[0].client());
+        documents::create(&mut cluster.nodes[0].client());
+        let authors = documents::INDEXES.map(|index| Mutex::new(Author::new(index, self.seed)));
         let mut shared = Shared::new(addrs, self.report);
         shared.collections = Some(&collections);
+        shared.authors = &authors;
         let done = catch_unwind(AssertUnwindSafe(|| {
             let workers = self.disturb(&mut cluster, &shared);
             self.judge(&mut cluster, &shared, workers);
@@ -184,6 +189,10 @@ impl Stretch<'_> {
             let counts = checked.unwrap_or_else(|error| panic!("{error}"));
             self.report.lock().unwrap().exercised(counts);
         }
+        for author in shared.authors {
+            let count = author.lock().unwrap().settle(&cluster.nodes);
+            self.report.lock().unwrap().exercised(vec![count]);
+        }
         cluster.verify();
     }
 }
@@ -216,6 +225,9 @@ fn work<'a>(shared: &'a Shared<'a>, seed: u64, meanwhile: impl FnOnce()) -> Vec<
             for id in 0..collections::CLIENTS {
                 scope.spawn(move || collections.run(shared, id, seed * CLIENTS + id as u64));
             }
+        }
+        for author in shared.authors {
+            scope.spawn(move || author.lock().unwrap().run(shared));
         }
         meanwhile();
     });
