@@ -1,5 +1,5 @@
 //! Job queues, caches, locks and rate limiters, unchanged: on one node, through a follower and
-//! through Sentinel discovery.
+//! through Sentinel discovery. Also the libraries that need JSON and search, and the agent example.
 
 use std::fs::{self, File};
 use std::os::unix::process::CommandExt as _;
@@ -8,10 +8,10 @@ use std::process::{Child, Stdio};
 use std::time::Duration;
 
 use kvd_tests::patience::Patience;
-use kvd_tests::{Node, assert_equal_replicas, cluster, leader, pause, shared, until};
+use kvd_tests::{Node, assert_equal_replicas, built, cluster, leader, pause, shared, until};
 use rustix::process::{Pid, Signal, kill_process_group};
 
-use crate::programs::client_script;
+use crate::programs::{self, client_script};
 
 /// The scripts in `clients/apps`. They mostly wait for their libraries' timers, so they run at once.
 const SCRIPTS: [&str; 10] = [
@@ -124,6 +124,39 @@ fn applications_work_through_a_follower() {
     let nodes = cluster(temp.path(), &["redb", "fjall", "sled"]);
     run_all(&nodes[(leader(&nodes) + 1) % nodes.len()], temp.path());
     assert_equal_replicas(&nodes);
+}
+
+/// These have a cluster of their own, because an index changes how writes are batched.
+#[test]
+fn search_applications_work_through_a_follower() {
+    let _shared = shared();
+    let temp = tempfile::tempdir().unwrap();
+    let nodes = cluster(temp.path(), &["redb", "fjall", "sled"]);
+    let follower = std::slice::from_ref(&nodes[(leader(&nodes) + 1) % nodes.len()]);
+    let scripts = [
+        "langgraph_state.py",
+        "redis_om_search.py",
+        "redisvl_search.py",
+    ];
+    assert_succeed(scripts.map(|script| Application::start(script, follower, temp.path())));
+    assert_equal_replicas(&nodes);
+}
+
+#[test]
+fn the_example_agent_resumes_after_its_leader_is_killed() {
+    let _shared = shared();
+    let output = programs::script("examples/agent/main.py")
+        .arg("--kvd")
+        .arg(built().join("kvd"))
+        .env("PYTHONDONTWRITEBYTECODE", "1")
+        .output()
+        .unwrap();
+    let stdout = String::from_utf8_lossy(&output.stdout);
+    assert!(
+        output.status.success() && stdout.ends_with("6 payments, 0 repeated, 0 lost\n"),
+        "{stdout}{}",
+        String::from_utf8_lossy(&output.stderr),
+    );
 }
 
 #[test]

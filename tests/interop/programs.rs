@@ -8,6 +8,11 @@ use kvd_tests::{Client, free_port, repository, until};
 
 /// The command that runs a script of `clients/` with the pinned libraries.
 pub(crate) fn client_script(name: &str) -> Command {
+    script(&format!("tests/interop/clients/{name}"))
+}
+
+/// The same for any script of the repository.
+pub(crate) fn script(name: &str) -> Command {
     let installed = std::env::var_os("INTEROP_CLIENTS").map(PathBuf::from);
     let installed = installed.expect("run this test through tests/interop/run");
     let mut command = if name.ends_with(".py") {
@@ -18,7 +23,10 @@ pub(crate) fn client_script(name: &str) -> Command {
         Command::new("node")
     };
     command.env("NODE_PATH", installed.join("node_modules"));
-    command.arg(repository().join("tests/interop/clients").join(name));
+    // A developer's own settings must not make LangGraph upload traces.
+    command.env("LANGSMITH_TRACING", "false");
+    command.env("LANGSMITH_TRACING_V2", "false");
+    command.arg(repository().join(name));
     command
 }
 
