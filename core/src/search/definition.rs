@@ -211,6 +211,10 @@ fn parse_field(identifier: &[u8], args: &mut Arguments<'_>, is_json: bool) -> Re
         has_suffix_trie: false,
     };
     while parse_field_option(&mut field, args)? {}
+    // Redis normalizes neither numbers nor the values of JSON, and FT.INFO shows that.
+    if field.is_sortable && (is_json || matches!(field.kind, FieldKind::Numeric)) {
+        field.is_unnormalized = true;
+    }
     Ok(field)
 }
 
