@@ -2,6 +2,7 @@
 
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::net::TcpStream;
+use std::ops::Range;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail};
@@ -37,10 +38,16 @@ impl Client {
     /// Sends a command and returns the text of its reply, or of an array's last element; `None` for
     /// a null or an empty array.
     pub(crate) fn call(&mut self, args: &[&str]) -> Result<Option<String>> {
+        let bytes: Vec<&[u8]> = args.iter().map(|arg| arg.as_bytes()).collect();
+        self.call_bytes(&bytes).with_context(|| args.join(" "))
+    }
+
+    /// The same for arguments that need not be text.
+    pub(crate) fn call_bytes(&mut self, args: &[&[u8]]) -> Result<Option<String>> {
         let mut request = Vec::new();
-        put(&mut request, args.iter().map(|arg| arg.as_bytes()));
+        put(&mut request, args.iter().copied());
         self.stream.get_mut().write_all(&request)?;
-        self.answer().with_context(|| args.join(" "))
+        self.answer()
     }
 
     /// Sends a command whose reply is a count. Spaces separate its arguments.
@@ -52,14 +59,23 @@ impl Client {
     }
 
     /// Sends the command once for each number, pipelined.
-    pub(crate) fn fill(&mut self, command: &Template, numbers: std::ops::Range<u64>) -> Result<()> {
+    pub(crate) fn fill(&mut self, command: &Template, numbers: Range<u64>) -> Result<()> {
+        self.fill_with(numbers, |out, number| command.put(out, number))
+    }
+
+    /// The same for the command that `put` appends.
+    pub(crate) fn fill_with(
+        &mut self,
+        numbers: Range<u64>,
+        put: impl Fn(&mut Vec<u8>, u64),
+    ) -> Result<()> {
         let mut at = numbers.start;
         let mut request = Vec::new();
         while at < numbers.end {
             let end = numbers.end.min(at + PIPELINE);
             request.clear();
             for number in at..end {
-                command.put(&mut request, number);
+                put(&mut request, number);
             }
             self.stream.get_mut().write_all(&request)?;
             for _ in at..end {

@@ -5,8 +5,8 @@ use std::time::{Duration, Instant};
 use anyhow::Result;
 
 use crate::methods::{
-    budget, engine_share, import, large_reply, larger, latency, many_keys, memory, queue, rates,
-    ready, restore, shards, size,
+    budget, documents, engine_share, import, large_reply, larger, latency, many_keys, memory,
+    queue, rates, ready, restore, shards, size,
 };
 use crate::report::Outcome;
 use crate::rows::{Many, Method, Row};
@@ -74,6 +74,7 @@ fn measure(row: &Row, pool: &mut Pool, setup: &Setup) -> Result<Outcome> {
         Method::Restore => restore::measure(row, setup),
         Method::Rebalance(members, figure) => shards::rebalance(row, members, figure, setup),
         Method::ShardsCpu => shards::cpu(row, setup),
+        Method::Documents(figure) => documents::measure(row, figure, setup),
         Method::Import => import::measure(row, setup),
     }
 }

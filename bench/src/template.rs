@@ -1,5 +1,5 @@
-//! Command templates. Spaces separate the arguments, `<value>` stands for a value, and
-//! `__rand_int__` for a number of twelve digits, as in redis-benchmark.
+//! Command templates. Spaces separate the arguments, `<value>` stands for a value, `<document>` for
+//! JSON of that size, and `__rand_int__` for a number of twelve digits, as in redis-benchmark.
 
 use crate::random::Random;
 use crate::resp;
@@ -43,8 +43,19 @@ impl Template {
 
 /// A template's arguments, with the values filled in.
 pub(crate) fn arguments(template: &str, value_bytes: u32) -> Vec<String> {
-    let command = template.replace("<value>", &value(value_bytes));
+    let command = template
+        .replace("<value>", &value(value_bytes))
+        .replace("<document>", &document(value_bytes as usize));
     command.split(' ').map(str::to_owned).collect()
+}
+
+/// An order with as many items as fit, and a note that fills the rest.
+fn document(bytes: usize) -> String {
+    const ITEM: &str = r#"{"sku":"KX-2041-B","name":"walnut-desk-organiser","count":3,"price":24.95,"gift":false}"#;
+    let items = vec![ITEM; bytes.saturating_sub(100) / (ITEM.len() + 1)].join(",");
+    let head = format!(r#"{{"id":1048576,"state":"paid","items":[{items}],"note":""#);
+    let note = value(bytes.saturating_sub(head.len() + 2) as u32);
+    format!(r#"{head}{note}"}}"#)
 }
 
 /// Random letters, the same on each call.

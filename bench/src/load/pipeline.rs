@@ -84,6 +84,16 @@ fn reply_bytes(input: &[u8]) -> Result<Option<usize>> {
         [b'+' | b':', ..] => end + 1,
         b"$-1" => bail!("a key or element is missing"),
         [b'$', length @ ..] => end + 1 + str::from_utf8(length)?.parse::<usize>()? + 2,
+        [b'*', count @ ..] => {
+            let mut bytes = end + 1;
+            for _ in 0..str::from_utf8(count)?.parse::<usize>()? {
+                let Some(element) = reply_bytes(&input[bytes..])? else {
+                    return Ok(None);
+                };
+                bytes += element;
+            }
+            bytes
+        }
         line => bail!("unexpected reply: {}", line.escape_ascii()),
     };
     Ok((bytes <= input.len()).then_some(bytes))
@@ -106,7 +116,12 @@ mod tests {
 
     #[test]
     fn reply_length_needs_a_complete_reply() {
-        for reply in ["+OK\r\n", ":12\r\n", "$3\r\na\nb\r\n"] {
+        for reply in [
+            "+OK\r\n",
+            ":12\r\n",
+            "$3\r\na\nb\r\n",
+            "*2\r\n:1\r\n*1\r\n$1\r\na\r\n",
+        ] {
             let input = reply.repeat(2).into_bytes();
             for end in 0..input.len() {
                 let expected = (end >= reply.len()).then_some(reply.len());

@@ -2,6 +2,7 @@
 
 mod capacity;
 mod data_types;
+mod documents;
 mod shards;
 mod strings;
 mod table;
@@ -9,7 +10,7 @@ mod table;
 use serde::{Deserialize, Serialize};
 
 use crate::methods::shards::Figure;
-use crate::methods::size;
+use crate::methods::{self, size};
 use crate::systems::{Kind, Spec};
 use crate::work::{Requests, Work};
 
@@ -25,6 +26,7 @@ pub(crate) const SETS: &[(&str, &[Row])] = &[
     ("replicated", strings::REPLICATED),
     ("operations", strings::OPERATIONS),
     ("shards", shards::ROWS),
+    ("documents", documents::ROWS),
     ("more", strings::MORE),
     ("sustained", strings::SUSTAINED),
     ("tails", strings::TAILS),
@@ -97,6 +99,8 @@ pub(crate) enum Method {
     Rebalance(u8, Figure),
     /// CPU time per command with several shards against one.
     ShardsCpu,
+    /// A figure of search indexes.
+    Documents(methods::documents::Figure),
 }
 
 /// What is measured on the large data set, besides rates.
