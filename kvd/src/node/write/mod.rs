@@ -304,8 +304,9 @@ impl Proposer {
 fn indexed_bytes(group: &Group) -> usize {
     let (mut args, mut commands, mut bytes) = (Vec::new(), group.commands(), 0);
     while let Ok(true) = commands.next_into(&mut args) {
-        if command::lookup(&args).is_ok_and(search::may_write_documents) {
-            bytes += args.iter().map(|arg| arg.len() + 8).sum::<usize>();
+        if let Ok(spec) = command::lookup(&args) {
+            let request_bytes = args.iter().map(|arg| arg.len() + 8).sum();
+            bytes += search::indexed_bytes(spec, args.len(), request_bytes);
         }
     }
     bytes

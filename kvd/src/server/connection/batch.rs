@@ -4,7 +4,7 @@
 //! batch of only reads shares one read barrier.
 
 use kvd_core::command::Flags;
-use kvd_core::command::data::search::{INDEXED_BYTES_MAX, may_write_documents};
+use kvd_core::command::data::search::{INDEXED_BYTES_MAX, indexed_bytes};
 use kvd_core::resp::Reply;
 
 use crate::server::request::Request;
@@ -24,7 +24,7 @@ pub(super) struct Batch {
     /// `requests`.
     pub(super) order: Vec<Option<Reply>>,
     bytes: usize,
-    /// The part of them that an index may have to process.
+    /// The bytes that an index may have to process.
     indexed_bytes: usize,
     reads: usize,
     has_costly_read: bool,
@@ -59,9 +59,7 @@ impl Batch {
 
     pub(super) fn push(&mut self, request: Request, bytes: usize) {
         self.bytes += bytes;
-        if may_write_documents(request.spec) {
-            self.indexed_bytes += bytes;
-        }
+        self.indexed_bytes += indexed_bytes(request.spec, request.args.len(), bytes);
         self.reads += usize::from(request.spec.is_read());
         self.has_costly_read |= is_costly_read(&request);
         self.has_local_read |= request.spec.has(Flags::LOCAL);

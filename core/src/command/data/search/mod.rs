@@ -11,7 +11,7 @@ pub use self::query::{ACCESS_CHECK, DELETION_WAIT, QueryContext, run_query};
 use crate::command::args::{error, is_word, syntax_error};
 use crate::command::table::columns::Family;
 use crate::command::table::flag_sets::{GROWS, NOSCRIPT};
-use crate::command::{Answer, Call, Failure, Flags, Role, Spec, contained};
+use crate::command::{Answer, Call, Failure, Flags, Group, Role, Spec, contained};
 use crate::keyspace::Txn;
 use crate::level::DOCUMENTS_LEVEL;
 use crate::resp::Reply;
@@ -150,19 +150,25 @@ impl<'a> Change<'a> {
     }
 }
 
-/// While there are indexes, a batch and an entry end after this many bytes of the requests for which
-/// [`may_write_documents`] holds. So much text has about 10,000 words, which take tens of
-/// milliseconds to index.
+/// While there are indexes, a batch and an entry end after this many [`indexed_bytes`]. So much text
+/// has about 10,000 words, which take tens of milliseconds to index.
 pub const INDEXED_BYTES_MAX: usize = 64 << 10;
 
-/// Whether a request with this row may carry the contents of a hash or a JSON document.
+/// A short request may remove or rename a long document, so each counts as at least this many bytes.
+const DOCUMENT_BYTES_MIN: usize = 512;
+
+/// How many bytes of hashes and JSON documents an index may have to process for a request of
+/// `arguments` arguments and `bytes` bytes.
 #[inline]
-pub fn may_write_documents(spec: &Spec) -> bool {
-    spec.is_write()
-        && (matches!(
-            spec.family(),
-            Family::Hash | Family::Json | Family::Scripting
-        ) || spec.is(Role::Once))
+pub fn indexed_bytes(spec: &Spec, arguments: usize, bytes: usize) -> usize {
+    match spec.family() {
+        _ if !spec.is_write() => 0,
+        Family::Hash => bytes,
+        Family::Json | Family::Scripting => bytes.max(DOCUMENT_BYTES_MIN),
+        Family::Released(Group::Generic) => bytes.max(DOCUMENT_BYTES_MIN * (arguments - 1)),
+        _ if spec.is(Role::Once) => bytes.max(DOCUMENT_BYTES_MIN),
+        _ => 0,
+    }
 }
 
 /// Whether a request drops an index with its documents.
