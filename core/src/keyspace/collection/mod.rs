@@ -40,7 +40,7 @@ pub const ENGINE_VALUE_BYTES: u64 = 32 << 10;
 pub(super) const SPARE_BYTES_MAX: usize = 160;
 
 /// The number of a tree within its collection. A tree that was never written is empty.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Tree(pub(crate) usize);
 
 impl Tree {

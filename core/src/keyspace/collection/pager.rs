@@ -114,6 +114,14 @@ impl<'a> Pager<'a> {
         Ok(page)
     }
 
+    /// A hint that these pages are about to be read.
+    pub(super) fn prefetch(&self, numbers: impl Iterator<Item = u64>) {
+        if let Some(id) = self.id {
+            let mut keys = numbers.map(|number| encoding::page_key(id, number)[..].into());
+            self.source.prefetch(&mut keys);
+        }
+    }
+
     /// Reads a child of `parent`.
     pub(super) fn child(&self, parent: &[u8], number: u64) -> Result<Page<'_>, Failure> {
         let page = self.read(number)?;

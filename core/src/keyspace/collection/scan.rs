@@ -24,6 +24,8 @@ pub(crate) struct Entries<'c> {
     leaf: Cursor<'c>,
     /// How many of the entries to come are in the leaf.
     left_in_leaf: u64,
+    /// The caller reads the long values of most entries.
+    prefetches: bool,
 }
 
 /// A page with the cells that a scan has yet to visit.
@@ -62,11 +64,18 @@ impl Collection<'_> {
             path: Vec::new(),
             leaf: Cursor::default(),
             left_in_leaf: 0,
+            prefetches: false,
         }
     }
 }
 
 impl<'c> Entries<'c> {
+    /// With `prefetches`, a forward scan looks up the overflow pages of each leaf's values together,
+    /// so that their cache misses overlap.
+    pub(crate) fn prefetching(self, prefetches: bool) -> Self {
+        Entries { prefetches, ..self }
+    }
+
     /// The next entry, if any.
     #[inline(always)]
     pub(crate) fn next_row(&mut self) -> Result<Option<Row<'_>>, Failure> {
@@ -150,6 +159,12 @@ impl<'c> Entries<'c> {
             entries - rank
         };
         self.left_in_leaf = in_leaf.min(self.left);
+        if self.prefetches {
+            let cells = page::cells(&self.leaf.page)?;
+            let coming = cells.iter().skip(rank as usize);
+            self.pager
+                .prefetch(coming.filter_map(|cell| cell.value.overflow));
+        }
         Ok(())
     }
 }

@@ -4,7 +4,7 @@ use std::ops::Range;
 
 use bytes::Bytes;
 
-use super::{DOCUMENTS, IDS, Index, Listing, POSTINGS, Summary, terms};
+use super::{DOCUMENTS, IDS, Index, Listing, POSTINGS, Summary, VECTORS, terms};
 use crate::keyspace::Failure;
 use crate::keyspace::collection::{Row, Tree, damaged};
 
@@ -61,7 +61,8 @@ impl Index<'_> {
         ranks: Range<u64>,
         mut visit: impl FnMut(&[u8], Row<'_>) -> Result<(), E>,
     ) -> Result<(), E> {
-        let mut rows = self.trees.entries(tree, ranks, false);
+        let rows = self.trees.entries(tree, ranks, false);
+        let mut rows = rows.prefetching(tree == VECTORS);
         while let Some(row) = rows.next_row()? {
             visit(&row.key()?, row)?;
         }
@@ -92,7 +93,8 @@ impl Index<'_> {
                     .rank(tree, &terms::with_number(prefix, number_of(first)))?;
             }
             let is_sparse = wanted.len() as u64 * ROWS_PER_DESCENT < ranks.end - start;
-            let mut rows = self.trees.entries(tree, start..ranks.end, false);
+            let rows = self.trees.entries(tree, start..ranks.end, false);
+            let mut rows = rows.prefetching(tree == VECTORS && !is_sparse);
             while let Some(row) = rows.next_row()? {
                 let number = terms::number_at(&row.key()?, prefix.len())?;
                 if wanted.first().is_some_and(|next| number_of(next) < number) {

@@ -26,8 +26,9 @@ pub(super) use self::version::Version;
 /// With many shards, resizing one causes only a short pause.
 const SHARDS: usize = 256;
 
-/// A larger entry stays only while it is dirty: the system's page cache serves it nearly as fast.
-const CACHED_BYTES_MAX: usize = 4 << 10;
+/// A larger entry stays only while it is dirty, and is then left to the system's page cache. A vector
+/// of 3,072 floats fits: a query reads thousands, which takes several times longer from the engine.
+const CACHED_BYTES_MAX: usize = 13 << 10;
 
 /// A full cache admits one miss in this many, which keeps the hit rate of uniform reads and saves
 /// most copies.
