@@ -22,6 +22,14 @@ impl<S: Host> Connection<S> {
         if self.session.login.restricted().is_none() && !deletes(request) {
             return Ok(true);
         }
+        // The check would not hold at EXEC, which may run the request in another database.
+        if self.session.transaction.is_some() {
+            self.session.shared.metrics.refused(request.spec);
+            self.reject(Reply::error(
+                "NOPERM a user with limited permissions cannot change an index in a transaction",
+            ));
+            return Ok(false);
+        }
         self.execute_batch().await?;
         let guard = self.session.guard(true);
         let checked = Box::pin(self.session.read_as(&ACCESS_CHECK, request));

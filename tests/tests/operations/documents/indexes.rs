@@ -146,6 +146,12 @@ fn a_user_needs_access_to_all_prefixes_of_an_index() {
         client.asks(request, "-NOPERM");
     }
     client.asks("FT.CREATE own PREFIX 1 a: SCHEMA t TAG", "OK");
+    // The user's own index in database 1 has the name of the other one.
+    client.asks(
+        "SELECT 1; FT.CREATE i PREFIX 1 a: SCHEMA t TAG; MULTI; SELECT 0; \
+         FT.ALTER i SCHEMA ADD n NUMERIC; EXEC; SELECT 0",
+        "OK; OK; OK; QUEUED; -NOPERM; -EXECABORT; OK",
+    );
     client.asks(
         "AUTH reader pw; FT.SEARCH i * NOCONTENT; FT.DROPINDEX i DD; EXISTS b:1",
         "OK; [1 b:1]; -NOPERM; 1",
