@@ -260,6 +260,19 @@ pub(super) fn discard(txn: &mut Txn<'_>, number: u64) -> Result<(), Failure> {
     txn.discard_index(number)
 }
 
+/// Removes the dropped indexes of all databases, so that none can be revived.
+pub(crate) fn discard_dropped(txn: &mut Txn<'_>) -> Result<(), Failure> {
+    for db in txn.indexed_databases() {
+        txn.in_database(db, |txn| {
+            let catalog = Catalog::read(&txn.view())?;
+            let is_dropped = |index: &&Definition| matches!(index.status, Status::Dropped { .. });
+            let mut dropped = catalog.indexes.iter().filter(is_dropped);
+            dropped.try_for_each(|index| discard(txn, index.number))
+        })?;
+    }
+    Ok(())
+}
+
 /// Whether any database has an index that clients see, or one whose documents are being deleted.
 pub(crate) fn has_indexes(view: &View<'_>) -> Result<bool, Failure> {
     for view in view.databases_in_use()? {

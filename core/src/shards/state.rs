@@ -14,6 +14,7 @@ use super::wire::Wire;
 use super::{Map, Outcome, Shard, ShardId, refusal};
 use crate::keyspace::{self, Ownership, Phase, SlotRange, SlotSet, SlotState, Txn, View};
 use crate::level::HISTORY_LEVEL;
+use crate::search::upkeep::discard_dropped;
 use crate::wire_struct;
 
 const STATE_KEY: &str = "shards:state";
@@ -157,6 +158,8 @@ impl ShardState {
         if is_shared && !txn.slot_state().is_shared {
             // Blocked clients may wait for keys in several slots.
             txn.note_handover();
+            // Moves update no index.
+            discard_dropped(txn)?;
         }
         txn.change_slots(|slots| {
             (slots.is_shared, slots.moving, slots.hidden) = (is_shared, moving, hidden);

@@ -524,3 +524,19 @@ fn a_replacement_that_has_served_the_moved_slots_keeps_them() {
     source.step(Step::Replace(successor(1), holdings));
     assert_eq!(source.run("DBSIZE"), Reply::Int(1));
 }
+
+#[test]
+fn a_dropped_index_is_discarded_when_a_second_shard_joins() {
+    let mut first = Side::new();
+    assert_eq!(first.run("FT.CREATE i SCHEMA t TAG"), Reply::Ok);
+    first.run("HSET a t x");
+    assert_eq!(first.run("FT.DROPINDEX i"), Reply::Ok);
+    let is_indexed = |side: &Side| side.read(|view| view.databases().unwrap().any_indexed());
+    assert!(is_indexed(&first));
+    first.step(Step::Found(9, shard(0)));
+    let mut map = first.state().map;
+    map.learn_shard(&shard(1));
+    first.step(Step::Learn(map));
+    assert!(!is_indexed(&first));
+    assert_eq!(first.stored_keys(), 1);
+}
