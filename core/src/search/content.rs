@@ -6,9 +6,13 @@ use std::cell::OnceCell;
 use bytes::Bytes;
 
 use super::schema::{Field, FieldKind, Schema};
-use crate::json::{self, Path, Value};
+use crate::json::{self, Evaluator, Path, Value};
 use crate::keyspace::types::hash::Hash;
 use crate::keyspace::{Failure, Kind, View};
+
+/// A path may select one value many times. A field's values may be this many times as large as their
+/// document, which no path without such repeats reaches.
+const SELECTED_FACTOR_MAX: usize = 4;
 
 pub(super) enum Content<'a> {
     Hash(Box<Hash<'a>>),
@@ -23,7 +27,7 @@ pub(super) enum Selected<'c> {
     /// At least one value, and no null.
     Json(Vec<&'c Value>),
     Missing,
-    /// The path has exceeded its limit of work.
+    /// The path has exceeded its limit of work, or of selected values.
     TooCostly,
 }
 
@@ -44,10 +48,30 @@ impl<'a> Content<'a> {
     }
 
     pub(super) fn select(&self, field: &Field) -> Result<Selected<'_>, Failure> {
-        self.select_by(&field.identifier, field.path.as_ref())
+        self.select_with(field, &mut Evaluator::default())
     }
 
-    fn select_by(&self, name: &[u8], path: Option<&Path>) -> Result<Selected<'_>, Failure> {
+    /// As [`Self::select`], within the work that `evaluator` has left.
+    pub(super) fn select_with(
+        &self,
+        field: &Field,
+        evaluator: &mut Evaluator,
+    ) -> Result<Selected<'_>, Failure> {
+        let selected = self.select_by(&field.identifier, field.path.as_ref(), evaluator)?;
+        Ok(match self {
+            Content::Json(text, _) if selected.exceeds(SELECTED_FACTOR_MAX * text.len()) => {
+                Selected::TooCostly
+            }
+            _ => selected,
+        })
+    }
+
+    fn select_by(
+        &self,
+        name: &[u8],
+        path: Option<&Path>,
+        evaluator: &mut Evaluator,
+    ) -> Result<Selected<'_>, Failure> {
         let (text, parsed, path) = match (self, path) {
             (Content::Hash(hash), _) => {
                 let field = hash.get(name)?;
@@ -64,7 +88,7 @@ impl<'a> Content<'a> {
                 parsed.get_or_init(|| root)
             }
         };
-        let Ok(mut values) = path.select(root) else {
+        let Ok(mut values) = path.select_with(root, evaluator) else {
             return Ok(Selected::TooCostly);
         };
         values.retain(|value| **value != Value::Null);
@@ -77,11 +101,14 @@ impl<'a> Content<'a> {
 
     /// The value that a reply shows for a field of the schema, a field of the hash, or a path.
     pub(super) fn load(&self, name: &[u8], schema: &Schema) -> Result<Option<Bytes>, Failure> {
+        let evaluator = &mut Evaluator::default();
         let selected = match (schema.find(name), self) {
             (Some(field), _) => self.select(&schema.fields[field])?,
             (None, Content::Json(text, _)) if name == b"$" => return Ok(Some(text.clone())),
-            (None, Content::Json(..)) => self.select_by(name, Path::parse(name).ok().as_ref())?,
-            (None, Content::Hash(_)) => self.select_by(name, None)?,
+            (None, Content::Json(..)) => {
+                self.select_by(name, Path::parse(name).ok().as_ref(), evaluator)?
+            }
+            (None, Content::Hash(_)) => self.select_by(name, None, evaluator)?,
         };
         Ok(match selected {
             Selected::Raw(value) => Some(value),
@@ -110,17 +137,34 @@ impl<'a> Content<'a> {
 }
 
 impl Selected<'_> {
+    /// Whether the JSON values hold more than `max` elements and bytes. It stops counting there.
+    fn exceeds(&self, max: usize) -> bool {
+        let Selected::Json(values) = self else {
+            return false;
+        };
+        let size = |value: &Value| match value {
+            Value::String(text) => 1 + text.len(),
+            Value::Array(elements) => 1 + elements.len(),
+            _ => 1,
+        };
+        let mut total = 0;
+        values
+            .iter()
+            .flat_map(|value| elements(value))
+            .any(|value| {
+                total += size(value);
+                total > max
+            })
+    }
+
     /// The JSON values, with each array replaced by its elements, and without nulls.
     pub(super) fn scalars(&self) -> impl Iterator<Item = &Value> {
         let values = match self {
             Selected::Json(values) => &values[..],
             _ => &[],
         };
-        let elements = values.iter().flat_map(|value| match value {
-            Value::Array(elements) => &elements[..],
-            single => std::slice::from_ref(*single),
-        });
-        elements.filter(|value| **value != Value::Null)
+        let all = values.iter().flat_map(|value| elements(value));
+        all.filter(|value| **value != Value::Null)
     }
 
     /// The values as the texts of a field of this kind; `None` if one is of another type.
@@ -134,5 +178,13 @@ impl Selected<'_> {
             _ => None,
         });
         texts.collect()
+    }
+}
+
+/// The elements of an array, or else the value itself.
+fn elements(value: &Value) -> &[Value] {
+    match value {
+        Value::Array(elements) => elements,
+        single => std::slice::from_ref(single),
     }
 }

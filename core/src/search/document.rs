@@ -8,7 +8,7 @@ use super::content::{Content, Selected};
 use super::index::{SortValue, terms};
 use super::schema::{Field, FieldKind, Schema, VectorField};
 use super::{text, vector};
-use crate::json::Value;
+use crate::json::{Evaluator, Value};
 use crate::keyspace::Failure;
 use crate::resp::number::parse_double;
 
@@ -41,9 +41,9 @@ impl Document {
         content: &Content<'_>,
         schema: &Schema,
     ) -> Result<Result<Self, Unfit>, Failure> {
-        let mut document = Document::default();
+        let (mut document, mut evaluator) = (Document::default(), Evaluator::default());
         for (number, field) in schema.fields.iter().enumerate() {
-            let selected = content.select(field)?;
+            let selected = content.select_with(field, &mut evaluator)?;
             if let Err(unfit) = document.add(schema, number, &selected) {
                 return Ok(Err(unfit));
             }

@@ -8,6 +8,8 @@ use super::arguments::{
 use super::query::{Node, Query, Syntax, ranges};
 use super::schema::{FIELDS_MAX, Schema};
 use super::text::Language;
+use crate::json::Path;
+use crate::keyspace::Kind;
 use crate::resp::Reply;
 
 /// The largest offset and the largest count of LIMIT, as in Redis.
@@ -78,7 +80,9 @@ impl SearchRequest {
                 "WITHSCORES" => has_scores = true,
                 "WITHSORTKEYS" => has_sort_keys = true,
                 "LIMIT" => (offset, limit) = parse_limit(&mut args)?,
-                "RETURN" => returned = Some(parse_returned(args.list("RETURN")?, "RETURN")?),
+                "RETURN" => {
+                    returned = Some(parse_returned(args.list("RETURN")?, "RETURN", schema)?)
+                }
                 "INKEYS" => {
                     let list = args.list("INKEYS")?.iter().copied();
                     keys = Some(list.map(Bytes::copy_from_slice).collect());
@@ -235,12 +239,20 @@ pub(super) fn parse_direction(args: &mut Arguments<'_>) -> bool {
 }
 
 /// Of fields with one name, the first is kept.
-pub(super) fn parse_returned(list: &[&[u8]], option: &str) -> Result<Vec<Returned>, Reply> {
+pub(super) fn parse_returned(
+    list: &[&[u8]],
+    option: &str,
+    schema: &Schema,
+) -> Result<Vec<Returned>, Reply> {
     let mut args = Arguments::new(list);
     let mut fields = Vec::new();
     let mut names = std::collections::BTreeSet::new();
     while let Some(identifier) = args.next() {
         let identifier = without_at(identifier);
+        let is_path = schema.kind == Kind::Json && !Path::is_legacy_text(identifier);
+        if is_path && let Err(error) = Path::parse(identifier) {
+            return Err(bad(option, &error.to_string()));
+        }
         let mut name = identifier;
         if args.accept("AS") {
             let missing = || format!("{option} path AS name - must be accompanied with NAME");

@@ -104,7 +104,7 @@ impl Aggregate {
                 has_cursor = true;
             } else if has_cursor && matches!(option.as_str(), "COUNT" | "MAXIDLE") {
                 args.count(&option)?;
-            } else if let Some(clause) = parse_clause(&option, &mut args)? {
+            } else if let Some(clause) = parse_clause(&option, &mut args, schema)? {
                 clauses.push(clause);
                 at_most(clauses.len(), STEPS_MAX, "steps")?;
             } else {
@@ -143,11 +143,15 @@ impl Aggregate {
     }
 }
 
-fn parse_clause<'a>(option: &str, args: &mut Arguments<'a>) -> Result<Option<Clause<'a>>, Reply> {
+fn parse_clause<'a>(
+    option: &str,
+    args: &mut Arguments<'a>,
+    schema: &Schema,
+) -> Result<Option<Clause<'a>>, Reply> {
     let alias = |args: &mut Arguments<'a>| args.accept("AS").then(|| args.value("AS")).transpose();
     Ok(Some(match option {
         "LOAD" if args.accept("*") => Clause::LoadAll,
-        "LOAD" => Clause::Load(parse_returned(args.list(option)?, option)?),
+        "LOAD" => Clause::Load(parse_returned(args.list(option)?, option, schema)?),
         "APPLY" => {
             let text = args.value(option)?;
             Clause::Apply {

@@ -129,22 +129,22 @@ impl Searcher<'_> {
             self.spend_on_document()?;
             self.budget
                 .spend(texts.iter().map(|text| text.len()).sum())?;
-            kept.extend(
-                texts
-                    .iter()
-                    .any(|text| self.has_phrase(text, words))
-                    .then_some(hit),
-            );
+            for text in &texts {
+                if self.has_phrase(text, words)? {
+                    kept.push(hit);
+                    break;
+                }
+            }
             Ok(())
         })?;
         Ok(kept)
     }
 
-    fn has_phrase(&self, text: &[u8], phrase: &[Vec<u8>]) -> bool {
+    fn has_phrase(&self, text: &[u8], phrase: &[Vec<u8>]) -> Result<bool, SearchError> {
         // The lengths of the phrase's beginnings that end at the current word.
-        let (mut begun, mut is_found) = (VecDeque::new(), false);
+        let (mut begun, mut is_found) = (VecDeque::new(), Ok(false));
         text::words(text, |word| {
-            if is_found || self.schema.stop_words.contains(word) {
+            if !matches!(is_found, Ok(false)) || self.schema.stop_words.contains(word) {
                 return;
             }
             begun.push_back(0);
@@ -152,7 +152,8 @@ impl Searcher<'_> {
                 *length += 1;
                 phrase[*length - 1] == word
             });
-            is_found = begun.front() == Some(&phrase.len());
+            let spent = self.budget.spend(begun.len());
+            is_found = spent.map(|()| begun.front() == Some(&phrase.len()));
         });
         is_found
     }

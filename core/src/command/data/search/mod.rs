@@ -154,7 +154,7 @@ impl<'a> Change<'a> {
 /// has about 10,000 words, which take tens of milliseconds to index.
 pub const INDEXED_BYTES_MAX: usize = 64 << 10;
 
-/// A short request may remove or rename a long document, so each counts as at least this many bytes.
+/// A short request may change or remove a long document, so each counts as at least this many bytes.
 const DOCUMENT_BYTES_MIN: usize = 512;
 
 /// How many bytes of hashes and JSON documents an index may have to process for a request of
@@ -163,8 +163,7 @@ const DOCUMENT_BYTES_MIN: usize = 512;
 pub fn indexed_bytes(spec: &Spec, arguments: usize, bytes: usize) -> usize {
     match spec.family() {
         _ if !spec.is_write() => 0,
-        Family::Hash => bytes,
-        Family::Json | Family::Scripting => bytes.max(DOCUMENT_BYTES_MIN),
+        Family::Hash | Family::Json | Family::Scripting => bytes.max(DOCUMENT_BYTES_MIN),
         Family::Released(Group::Generic) => bytes.max(DOCUMENT_BYTES_MIN * (arguments - 1)),
         _ if spec.is(Role::Once) => bytes.max(DOCUMENT_BYTES_MIN),
         _ => 0,

@@ -148,7 +148,11 @@ impl QueryContext<'_> {
 
     fn check_access(&self, schema: &Schema, writes: bool) -> Result<(), Reply> {
         if !self.may_access(schema, writes) {
-            return error("NOPERM User does not have the required permissions to query the index");
+            return error(if writes {
+                "NOPERM User does not have the required permissions to change the index"
+            } else {
+                "NOPERM User does not have the required permissions to query the index"
+            });
         }
         Ok(())
     }

@@ -126,6 +126,54 @@ fn a_query_past_its_time_limit_fails_instead_of_returning_a_part() {
 }
 
 #[test]
+fn a_phrase_keeps_the_time_limit_within_one_document() {
+    let mut client = client();
+    client.ok(CREATE);
+    client.ok(&format!("HSET d:1 x {}end", "go,".repeat(3000)));
+    let calls = Cell::new(0);
+    let ticking = || Duration::from_millis(calls.replace(calls.get() + 1));
+    let phrase = format!("\"{}end\"", "go,".repeat(500));
+    let query = format!("FT.SEARCH i {phrase} TIMEOUT 100");
+    assert_error(client.query(&query, None, &ticking), "Timeout");
+    assert_eq!(client.total(&phrase), 1);
+}
+
+#[test]
+fn a_path_that_repeats_its_matches_leaves_the_document_out() {
+    let mut client = client();
+    client.ok("FT.CREATE i ON JSON SCHEMA $[0,0,0][0,0,0] AS x TEXT");
+    client.ok(&format!("JSON.SET long $ [[\"{}\"]]", long_text(1)));
+    client.ok("JSON.SET short $ [[\"x\"]]");
+    assert_eq!(client.total("*"), 1);
+    client.ok("DEBUG CHECK-INDEX i");
+}
+
+#[test]
+fn a_malformed_path_to_return_is_refused() {
+    let mut client = client();
+    client.ok("FT.CREATE i ON JSON SCHEMA $.t AS t TAG");
+    assert_error(
+        Some(client.run("FT.SEARCH i * RETURN 1 $.[")),
+        "Bad arguments for RETURN",
+    );
+    assert_error(
+        Some(client.run("FT.AGGREGATE i * LOAD 1 $.[")),
+        "Bad arguments for LOAD",
+    );
+    client.ok("FT.SEARCH i * RETURN 2 $.absent t");
+}
+
+#[test]
+fn short_writes_and_deletions_count_as_work_for_an_index() {
+    let bytes = |line: &str| {
+        let args = words(line);
+        super::indexed_bytes(lookup(&args).unwrap(), args.len(), line.len())
+    };
+    let lines = ["HINCRBY d:1 n 1", "DEL d:1 d:2", "HGET d:1 n", "LPUSH l x"];
+    assert_eq!(lines.map(bytes), [512, 1024, 0, 0]);
+}
+
+#[test]
 fn an_entry_removes_only_as_many_expired_documents_as_its_work_allows() {
     let mut client = TestClient::with_long_documents(40, "1000");
     client.ok(CREATE);
