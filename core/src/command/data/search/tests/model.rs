@@ -256,7 +256,7 @@ impl Model {
                 is_between("n", low, low + 50.0),
             ),
             6 => (
-                format!("@n:[-inf {}]", low.abs()),
+                format!("@n:[-inf ({}]", low.abs() + 1.0),
                 is_between("n", f64::MIN, low.abs()),
             ),
             7 => (
