@@ -33,10 +33,11 @@ pub(super) fn run(port: u16, work: &Work, test: &str, count: u64, setup: &Setup)
     parse(&text, count).with_context(|| format!("redis-benchmark printed: {text}"))
 }
 
-/// Parses a CSV header and one line of figures.
+/// Parses a CSV header and one line of figures. Cells count from the end, since the first is the
+/// command, whose commas are not escaped.
 fn parse(csv: &str, count: u64) -> Option<Load> {
     let cells = |line: &str| -> Vec<String> {
-        line.split(',')
+        line.rsplit(',')
             .map(|cell| cell.trim().trim_matches('"').to_owned())
             .collect()
     };
@@ -73,6 +74,12 @@ mod tests {
             (load.p50_ms, load.p99_ms, load.max_ms),
             (1.423, 7.247, 10.711)
         );
+    }
+
+    #[test]
+    fn a_command_may_contain_commas() {
+        let json = CSV.replace("SET", r#"JSON.SET k $ {"a":1,"b":2}"#);
+        assert_eq!(parse(&json, 1000).unwrap().rate(), 2000.0);
     }
 
     #[test]
