@@ -297,6 +297,22 @@ fn a_shard_that_is_down_stops_only_the_commands_that_need_it() {
     assert_eq!(slot_counts(&first), [8191, 8193]);
 }
 
+/// The shards exchange older counts four times a second, so this takes several of those rounds.
+#[test]
+fn the_status_counts_every_acknowledged_key_of_another_shard() {
+    let (_shared, temp) = (shared(), tempfile::tempdir().unwrap());
+    let shards = even(temp.path(), 2, 1, &[]);
+    let mut client = Follower::new(&shards[0][0]);
+    for count in 1..=500 {
+        // The tag's slot is 15495, which the second shard has.
+        assert_eq!(
+            client.call(&["SET", &format!("{{a}}{count}"), "x"]),
+            Reply::Ok
+        );
+        assert_eq!(key_count(&shards[0][0]), count);
+    }
+}
+
 #[test]
 fn a_slow_rebalance_excludes_others_and_goes_on_after_any_signal() {
     let (_shared, temp) = (shared(), tempfile::tempdir().unwrap());
@@ -323,6 +339,8 @@ fn a_slow_rebalance_excludes_others_and_goes_on_after_any_signal() {
     killed.says(" slots, ");
     drop(killed);
     shard(&second, "rebalance");
+    first.client().asks("DBSIZE", "1000");
+    second.client().asks("DBSIZE", "1000");
     assert_eq!(
         (slot_counts(&first), key_count(&first)),
         (vec![8192; 2], 2000)

@@ -1,5 +1,7 @@
 //! Describes all shards, for SHARD STATUS, the status page and the metrics.
 
+use std::collections::BTreeMap;
+
 use futures_util::future::join_all;
 use kvd_core::keyspace::SlotRange;
 use kvd_core::shards::{Map, Shard};
@@ -23,27 +25,32 @@ impl ShardPort {
     pub(super) async fn fresh_status(&self) -> ShardsStatus {
         let caught_up = tokio::time::timeout(self.core.peer_timeout(), self.shard.catch_up());
         drop(caught_up.await);
+        let mut counts = BTreeMap::new();
         if let Some(table) = self.shard.routing().shared() {
             let question = Question {
                 fingerprint: table.fingerprint,
                 ..Question::bare(Depth::Current)
             };
-            join_all(
-                table
-                    .state
-                    .others()
-                    .map(|shard| self.shard.sight(shard, &question)),
-            )
-            .await;
+            let count = async |shard: &Shard| {
+                let answer = self.shard.sight(shard, &question).await.ok()?;
+                Some((shard.name.clone(), answer.report.keys?))
+            };
+            let answers = join_all(table.state.others().map(count)).await;
+            counts.extend(answers.into_iter().flatten());
         }
         self.shard.read_libraries().await;
         let down = self.core.leaders_absent(&self.core.status()).await;
         let report = self.report();
-        self.status(Report {
+        let mut status = self.status(Report {
             keys: self.shard.count_keys().await,
             down: down.unwrap_or(report.down.clone()),
             ..report
-        })
+        });
+        // Meanwhile, gossip may have replaced an answer by a report whose count is a second old.
+        for shard in &mut status.shards {
+            shard.keys = counts.remove(&shard.name).or(shard.keys);
+        }
+        status
     }
 
     fn status(&self, report: Report) -> ShardsStatus {
