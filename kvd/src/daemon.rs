@@ -90,6 +90,10 @@ async fn serve(launch: Launch, process: &mut dyn Process) -> Result<(), Error> {
     let node = Node::launch(components, config.values.clone(), launch.peers).await?;
     config.set_name(name);
     let server = RespServer::new(node.clone(), config.reported(), env, launch.set_log_level);
+    if let Some(tls) = tls {
+        server.attach_tls(tls.clone());
+        env::spawn(tls.watch(Arc::new(Threads)));
+    }
     server.start_background_tasks().await;
     process.started().map_err(Error::Process)?;
     if let Some(site) = site {
@@ -98,10 +102,6 @@ async fn serve(launch: Launch, process: &mut dyn Process) -> Result<(), Error> {
     // Clients that come before the users exist wait in the lobby.
     let accept = async {
         server.create_first_users(&config).await?;
-        if let Some(tls) = tls {
-            server.attach_tls(tls.clone());
-            env::spawn(tls.watch(Arc::new(Threads)));
-        }
         lobby.open(server.clone());
         tracing::info!("Ready to accept connections");
         process.accepting();

@@ -189,6 +189,10 @@ fn off_loopback_a_node_without_a_password_starts_only_with_the_opt_out() {
 fn https_needs_no_client_certificate_and_reports_the_expiry() {
     let (_shared, temp) = (shared(), tempfile::tempdir().unwrap());
     let node = Node::new(temp.path(), "node0", "redb").with_tls();
+    // Without a cluster it cannot create the user, so it stays in the last step of its start.
+    let users = temp.path().join("users.acl");
+    std::fs::write(&users, "user app on >secret +@all\n").unwrap();
+    let node = node.with(&["--no-bootstrap", "--aclfile", text(&users)]);
     let (mut node, port) = listening(
         node.with(&["--http-tls", "--tls-auth-clients=yes"]),
         "127.0.0.1",
@@ -197,6 +201,7 @@ fn https_needs_no_client_certificate_and_reports_the_expiry() {
     until("plain HTTP is refused", || {
         get(port, "/livez").status == 400
     });
+    node.await_log("serving no clients until the configured users exist");
     let [_stalled, socket] = [(); 2].map(|()| TcpStream::connect(("127.0.0.1", port)).unwrap());
     let config = client_config(&[authority()], None);
     let session = ClientConnection::new(config, "127.0.0.1".try_into().unwrap()).unwrap();
