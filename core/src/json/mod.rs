@@ -1,8 +1,9 @@
 //! JSON documents and Redis's two kinds of path, without keys or commands.
 //!
-//! A document is stored as compact text, which [`compact`] and [`Value::to_text`] write by the same
+//! A document is stored as compact text, which [`compact()`] and [`Value::to_text`] write by the same
 //! rules. All of this runs at apply, so its results and its limits are replicated behaviour.
 
+mod compact;
 mod edit;
 mod path;
 mod read;
@@ -11,10 +12,11 @@ mod tests;
 mod value;
 mod write;
 
+pub(crate) use compact::compact;
 pub(crate) use edit::{Targets, merge};
 pub use path::fuzz_paths;
 pub(crate) use path::{Evaluator, LastStep, Path, PathError};
-pub(crate) use read::{ParseError, compact, parse};
+pub(crate) use read::{ParseError, parse};
 pub(crate) use value::Value;
 pub(crate) use write::{Format, TooLong, Writer};
 

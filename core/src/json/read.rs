@@ -1,12 +1,9 @@
-//! Reads JSON text, into a tree or straight into compact text.
+//! Reads JSON text into a tree.
 
 use std::fmt;
-use std::ops::Range;
 
 use serde::de::{self, DeserializeSeed, MapAccess, SeqAccess, Visitor};
-use smallvec::SmallVec;
 
-use super::write::{put_bool, put_float, put_integer, put_string};
 use super::{DEPTH_MAX, Excess, TEXT_BYTES_MAX, VALUES_MAX, Value};
 
 /// Why a text is not a document. Syntax errors have a line and a column, as in Redis.
@@ -23,37 +20,12 @@ const FEW_NAMES: usize = 16;
 
 /// Parses a document. Of members with one name, the first keeps its place and gets the last value.
 pub(crate) fn parse(text: &[u8]) -> Result<Value, ParseError> {
-    read(text, &mut Tree(Shape::default()))
-}
-
-/// Equal to [`parse`] and [`Value::to_text`], but builds no tree unless a name is repeated.
-pub(crate) fn compact(text: &[u8]) -> Result<Vec<u8>, ParseError> {
-    let mut compactor = Compactor {
-        shape: Shape::default(),
-        text: Vec::with_capacity(text.len().min(TEXT_BYTES_MAX)),
-        names: SmallVec::new(),
-        repeats_name: false,
-    };
-    read(text, &mut compactor)?;
-    let compact = if compactor.repeats_name {
-        parse(text)?.to_text()
-    } else {
-        compactor.text
-    };
-    if compact.len() > TEXT_BYTES_MAX {
-        return Err(Excess::Bytes.into());
-    }
-    Ok(compact)
-}
-
-fn read<'t, S: DeserializeSeed<'t>>(text: &'t [u8], seed: S) -> Result<S::Value, ParseError> {
-    fn whole<'t, S: DeserializeSeed<'t>>(
+    fn whole<'t>(
         mut input: serde_json::Deserializer<impl serde_json::de::Read<'t>>,
-        seed: S,
-    ) -> Result<S::Value, ParseError> {
+    ) -> Result<Value, ParseError> {
         // Its own limit is one level short of Redis's. `Shape` counts instead.
         input.disable_recursion_limit();
-        let value = seed.deserialize(&mut input)?;
+        let value = Tree(Shape::default()).deserialize(&mut input)?;
         input.end()?;
         Ok(value)
     }
@@ -62,8 +34,8 @@ fn read<'t, S: DeserializeSeed<'t>>(text: &'t [u8], seed: S) -> Result<S::Value,
     }
     // One check of the whole text is faster than one for each string.
     match std::str::from_utf8(text) {
-        Ok(text) => whole(serde_json::Deserializer::from_str(text), seed),
-        Err(_) => whole(serde_json::Deserializer::from_slice(text), seed),
+        Ok(text) => whole(serde_json::Deserializer::from_str(text)),
+        Err(_) => whole(serde_json::Deserializer::from_slice(text)),
     }
 }
 
@@ -170,7 +142,7 @@ fn push_tightly<T>(items: &mut Vec<T>, item: T) {
     items.push(item);
 }
 
-fn has_repeats<'a, T>(items: &'a [T], name: impl Fn(&'a T) -> &'a [u8]) -> bool {
+pub(super) fn has_repeats<'a, T>(items: &'a [T], name: impl Fn(&'a T) -> &'a [u8]) -> bool {
     if items.len() <= FEW_NAMES {
         let repeats = |at: usize| items[..at].iter().any(|old| name(old) == name(&items[at]));
         return (1..items.len()).any(repeats);
@@ -195,115 +167,4 @@ fn merge_repeats(members: &mut Vec<(String, Value)>) {
     }
     let mut is_kept = is_kept.into_iter();
     members.retain(|_| is_kept.next() == Some(true));
-}
-
-struct Compactor {
-    shape: Shape,
-    text: Vec<u8>,
-    /// Where the names of the open objects are in `text`.
-    names: SmallVec<[Range<usize>; 32]>,
-    repeats_name: bool,
-}
-
-impl Compactor {
-    /// Ends an array or object, in place of the comma after its last item.
-    fn close(&mut self, bracket: u8) {
-        self.text.pop_if(|last| *last == b',');
-        self.text.push(bracket);
-        self.shape.leave();
-    }
-}
-
-impl<'t> DeserializeSeed<'t> for &mut Compactor {
-    type Value = ();
-
-    fn deserialize<D: de::Deserializer<'t>>(self, input: D) -> Result<(), D::Error> {
-        self.shape.count()?;
-        input.deserialize_any(self)
-    }
-}
-
-/// Copies a member's name, which does not count as a value.
-struct Name<'c>(&'c mut Compactor);
-
-impl<'t> DeserializeSeed<'t> for Name<'_> {
-    type Value = ();
-
-    fn deserialize<D: de::Deserializer<'t>>(self, input: D) -> Result<(), D::Error> {
-        let start = self.0.text.len();
-        input.deserialize_str(&mut *self.0)?;
-        self.0.names.push(start..self.0.text.len());
-        Ok(())
-    }
-}
-
-impl<'t> Visitor<'t> for &mut Compactor {
-    type Value = ();
-
-    fn expecting(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        out.write_str("a JSON value")
-    }
-
-    fn visit_unit<E>(self) -> Result<(), E> {
-        self.text.extend_from_slice(b"null");
-        Ok(())
-    }
-
-    fn visit_bool<E>(self, truth: bool) -> Result<(), E> {
-        put_bool(&mut self.text, truth);
-        Ok(())
-    }
-
-    fn visit_i64<E>(self, number: i64) -> Result<(), E> {
-        put_integer(&mut self.text, number);
-        Ok(())
-    }
-
-    fn visit_u64<E>(self, number: u64) -> Result<(), E> {
-        put_integer(&mut self.text, number);
-        Ok(())
-    }
-
-    fn visit_f64<E>(self, number: f64) -> Result<(), E> {
-        put_float(&mut self.text, number);
-        Ok(())
-    }
-
-    /// A string is borrowed only if it had no escapes, and then it needs none.
-    fn visit_borrowed_str<E>(self, string: &'t str) -> Result<(), E> {
-        self.text.push(b'"');
-        self.text.extend_from_slice(string.as_bytes());
-        self.text.push(b'"');
-        Ok(())
-    }
-
-    fn visit_str<E>(self, string: &str) -> Result<(), E> {
-        put_string(&mut self.text, string);
-        Ok(())
-    }
-
-    fn visit_seq<A: SeqAccess<'t>>(self, mut input: A) -> Result<(), A::Error> {
-        self.shape.enter()?;
-        self.text.push(b'[');
-        while input.next_element_seed(&mut *self)?.is_some() {
-            self.text.push(b',');
-        }
-        self.close(b']');
-        Ok(())
-    }
-
-    fn visit_map<A: MapAccess<'t>>(self, mut input: A) -> Result<(), A::Error> {
-        self.shape.enter()?;
-        self.text.push(b'{');
-        let first = self.names.len();
-        while input.next_key_seed(Name(&mut *self))?.is_some() {
-            self.text.push(b':');
-            input.next_value_seed(&mut *self)?;
-            self.text.push(b',');
-        }
-        self.repeats_name |= has_repeats(&self.names[first..], |name| &self.text[name.clone()]);
-        self.names.truncate(first);
-        self.close(b'}');
-        Ok(())
-    }
 }

@@ -1,21 +1,24 @@
 //! Tests of reading, writing and changing values.
 
+use std::borrow::Cow;
+
 use proptest::prelude::*;
 use proptest::test_runner::{Config, RngSeed};
 
+use super::compact::scan;
 use super::{DEPTH_MAX, VALUES_MAX, Value, compact, merge, parse};
 
 /// The stored form or the error, which both ways of reading must agree on.
 fn stored(text: &str) -> String {
     let [direct, by_tree] = [
-        compact(text.as_bytes()),
+        compact(text.as_bytes()).map(Vec::from),
         parse(text.as_bytes()).map(|value| value.to_text()),
     ]
     .map(|result| match result {
         Ok(text) => String::from_utf8(text).unwrap(),
         Err(error) => error.to_string(),
     });
-    assert!(direct == by_tree);
+    assert!(direct == by_tree, "{text:.200}");
     direct
 }
 
@@ -83,6 +86,39 @@ fn values() -> impl Strategy<Value = Value> {
     })
 }
 
+#[test]
+fn compact_text_is_not_copied_and_white_space_needs_no_tree() {
+    let text = r#"{"a":[1,-2.5,0.0,true,null,{}],"b":"é\n\"x\" and more than eight bytes"}"#;
+    assert!(matches!(scan(text.as_bytes()), Some(Cow::Borrowed(_))));
+    let spaced = r#" { "a" : [ 1e2 , "\u00e9" ] } "#.as_bytes();
+    assert_eq!(scan(spaced).unwrap(), r#"{"a":[100.0,"é"]}"#.as_bytes());
+}
+
+/// Pieces of texts, which are joined at random. Most such texts are invalid.
+const PIECES: &str =
+    r#"([\[\]{},: \n\x01"\\-]|"[ab]":|"\\u0061":|null|tru|true|0|12|\.5|e|"[a-z]{0,9}"){0,8}"#;
+
+/// Numbers around the limits of those that are stored as they came.
+const NUMBERS: &str =
+    r"-?(0|[0-9]{1,3}|[0-9]{13,21})(\.0{0,7}([0-9]{0,2}|[0-9]{9,17}))?([eE][+-]?[0-9]{0,3})?";
+
+const STRINGS: &str =
+    r#""([a-z é\x7f]{1,9}|\\["\\/bfnrtx]|\\u00[0-9a-f]{2}|\\ud83d(\\ude00)?|\x1f){0,4}"?"#;
+
+proptest! {
+    #![proptest_config(Config { rng_seed: RngSeed::Fixed(1), cases: 2000, ..Config::default() })]
+
+    #[test]
+    fn the_scan_agrees_with_the_tree(pieces in PIECES, number in NUMBERS, string in STRINGS) {
+        for text in [&pieces, &number, &string] {
+            stored(text);
+            stored(&format!("[{text}]"));
+            stored(&format!(r#"{{"a":{text}}}"#));
+        }
+        stored(&format!("{{{pieces}1}}"));
+    }
+}
+
 proptest! {
     #![proptest_config(Config { rng_seed: RngSeed::Fixed(1), ..Config::default() })]
 
@@ -90,6 +126,6 @@ proptest! {
     fn any_value_survives_its_text(value in values()) {
         let text = value.to_text();
         prop_assert_eq!(parse(&text).unwrap(), value);
-        prop_assert_eq!(compact(&text).unwrap(), text);
+        prop_assert_eq!(scan(&text).unwrap(), &text[..]);
     }
 }

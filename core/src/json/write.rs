@@ -122,17 +122,17 @@ impl<'a> Writer<'a> {
     }
 }
 
-pub(super) fn put_bool(text: &mut Vec<u8>, truth: bool) {
+fn put_bool(text: &mut Vec<u8>, truth: bool) {
     text.extend_from_slice(if truth { b"true" } else { b"false" });
 }
 
-pub(super) fn put_integer(text: &mut Vec<u8>, number: impl itoa::Integer) {
+fn put_integer(text: &mut Vec<u8>, number: impl itoa::Integer) {
     text.extend_from_slice(itoa::Buffer::new().format(number).as_bytes());
 }
 
 /// The shortest digits that read back as `number`. There is always a point or an exponent, so that
 /// it stays a float.
-pub(super) fn put_float(text: &mut Vec<u8>, number: f64) {
+fn put_float(text: &mut Vec<u8>, number: f64) {
     let written = if number != 0.0 && !(1e-5..1e16).contains(&number.abs()) {
         write!(text, "{number:e}")
     } else if number.fract() == 0.0 {
@@ -144,7 +144,7 @@ pub(super) fn put_float(text: &mut Vec<u8>, number: f64) {
 }
 
 /// Escapes only what JSON requires.
-pub(super) fn put_string(text: &mut Vec<u8>, string: &str) {
+fn put_string(text: &mut Vec<u8>, string: &str) {
     text.push(b'"');
     let mut rest = string.as_bytes();
     let needs_escape = |byte: &u8| matches!(byte, ..0x20 | b'"' | b'\\');

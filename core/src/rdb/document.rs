@@ -40,7 +40,8 @@ pub(crate) fn read(input: &mut Input<'_>) -> Result<Vec<u8>> {
 
 /// The text to store for a document from outside.
 pub(crate) fn compact(text: &[u8]) -> Result<Vec<u8>> {
-    json::compact(text).map_err(|error| Error::Unsupported(format!("invalid document: {error}")))
+    let invalid = |error| Error::Unsupported(format!("invalid document: {error}"));
+    json::compact(text).map(Vec::from).map_err(invalid)
 }
 
 /// Writes what follows the type number and the key.

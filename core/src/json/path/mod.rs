@@ -104,7 +104,7 @@ pub fn fuzz_paths(input: &[u8]) {
     let text = parts.next().unwrap_or(SAMPLE);
     let document = super::parse(text).ok();
     assert_eq!(
-        super::compact(text).ok(),
+        super::compact(text).ok().map(Vec::from),
         document.as_ref().map(Value::to_text)
     );
     if let (Ok(path), Some(mut document)) = (path, document)
