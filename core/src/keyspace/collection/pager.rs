@@ -234,6 +234,18 @@ impl<'a> Pager<'a> {
         }
     }
 
+    /// The same bytes, if they fill one unchanged page that the table holds. None of them is read.
+    pub(super) fn shared_tail(&self, field: Field<'_>, len: usize) -> Option<SharedValue> {
+        let (id, number) = (self.id?, field.overflow?);
+        let is_changed =
+            self.dirty.contains_key(&number) || self.source.changed_page(id, number).is_some();
+        if is_changed || field.len != PREFIX_BYTES + len || len > OVERFLOW_BYTES {
+            return None;
+        }
+        let page = self.source.share(&encoding::page_key(id, number));
+        page.filter(|page| page.len() == len)
+    }
+
     fn read_overflow(&self, field: Field<'_>) -> Result<Vec<u8>, Failure> {
         let mut bytes = field.inline.to_vec();
         for number in overflow_pages(field) {

@@ -10,6 +10,7 @@ use super::pager::{Page, Pager};
 use super::search::Target;
 use super::{Collection, Entry, Tree};
 use crate::keyspace::Failure;
+use crate::storage::SharedValue;
 
 /// A scan of a tree. [`Self::next_row`] lends each entry, and the iterator copies it.
 pub(crate) struct Entries<'c> {
@@ -216,6 +217,11 @@ impl<'r> Row<'r> {
         visit: impl FnOnce(&[u8]) -> T,
     ) -> Result<T, Failure> {
         self.pager.with_tail(self.value, len, visit)
+    }
+
+    /// The same bytes, if the table can share them. They are not loaded from main memory yet.
+    pub(crate) fn shared_tail(self, len: usize) -> Option<SharedValue> {
+        self.pager.shared_tail(self.value, len)
     }
 
     /// The value, or at least its first 32 bytes.

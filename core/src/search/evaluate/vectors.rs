@@ -1,5 +1,7 @@
 //! The clauses of a query that measure distances. They scan every candidate, so they are exact.
 
+use std::hint::black_box;
+
 use super::hits::{self, Hit};
 use super::{Candidates, Searcher};
 use crate::search::error::SearchError;
@@ -7,9 +9,15 @@ use crate::search::index::{VECTORS, terms};
 use crate::search::query::{Nearest, Probe};
 use crate::search::schema::FieldKind;
 use crate::search::vector::Distance;
+use crate::storage::SharedValue;
 
 /// This many bytes of a vector take as long as a scanned row.
 const BYTES_PER_ROW: usize = 64;
+
+/// About as many loads as a processor keeps in flight.
+const LOADED_TOGETHER: usize = 16;
+
+const CACHE_LINE_BYTES: usize = 64;
 
 impl Searcher<'_> {
     /// The nearest candidates, with the scores that they have. Ties go to the older document.
@@ -86,6 +94,17 @@ impl Searcher<'_> {
         );
         let rows = (VECTORS, &prefix[..], self.index.ranks(VECTORS, &prefix)?);
         let mut current: Option<Hit> = None;
+        let mut measure = |number, vector: &[u8]| {
+            let score = distance.to(vector);
+            match &mut current {
+                Some(same) if same.number == number => same.score = same.score.min(score),
+                _ => current
+                    .replace(Hit { number, score })
+                    .map_or(Ok(()), &mut visit)?,
+            }
+            Ok(())
+        };
+        let mut waiting = Waiting::default();
         self.index.rows_of(
             rows,
             among,
@@ -95,16 +114,40 @@ impl Searcher<'_> {
                 if !self.is_live(number, probe.field) {
                     return Ok(());
                 }
-                let score = row.with_tail(field.bytes(), |vector| distance.to(vector))?;
-                match &mut current {
-                    Some(same) if same.number == number => same.score = same.score.min(score),
-                    _ => current
-                        .replace(Hit { number, score })
-                        .map_or(Ok(()), &mut visit)?,
+                let Some(vector) = row.shared_tail(field.bytes()) else {
+                    waiting.drain(&mut measure)?;
+                    return row.with_tail(field.bytes(), |vector| measure(number, vector))?;
+                };
+                waiting.0.push((number, vector));
+                match waiting.0.len() < LOADED_TOGETHER {
+                    true => Ok(()),
+                    false => waiting.drain(&mut measure),
                 }
-                Ok::<_, SearchError>(())
             },
         )?;
+        waiting.drain(&mut measure)?;
         current.map_or(Ok(()), visit)
+    }
+}
+
+/// Cached vectors of one length that are not measured yet, with the numbers of their documents.
+#[derive(Default)]
+struct Waiting(Vec<(u64, SharedValue)>);
+
+impl Waiting {
+    /// Each vector is an allocation of its own, and too short for the processor to learn to load
+    /// ahead. Reading one cache line of each in turn overlaps their waits for main memory.
+    fn drain(
+        &mut self,
+        mut measure: impl FnMut(u64, &[u8]) -> Result<(), SearchError>,
+    ) -> Result<(), SearchError> {
+        let Some(bytes) = self.0.first().map(|(_, vector)| vector.len()) else {
+            return Ok(());
+        };
+        let vectors = Vec::from_iter(self.0.iter().map(|(_, vector)| &vector[..]));
+        for at in (0..bytes).step_by(CACHE_LINE_BYTES) {
+            black_box(vectors.iter().fold(0, |sum, vector| sum ^ vector[at]));
+        }
+        (self.0.drain(..)).try_for_each(|(number, vector)| measure(number, &vector))
     }
 }
