@@ -103,7 +103,10 @@ impl Searcher<'_> {
             })?;
         }
         hits.retain(|hit| !self.expired.has_lost(hit.number, span.field));
-        Ok(hits::normalize(hits))
+        // No hit has a score, so the sort need not be stable, which would take as much memory again.
+        hits.sort_unstable_by_key(|hit| hit.number);
+        hits.dedup_by_key(|hit| hit.number);
+        Ok(hits)
     }
 }
 

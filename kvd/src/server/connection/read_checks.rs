@@ -4,13 +4,13 @@ use futures_util::FutureExt as _;
 use kvd_core::command::Flags;
 use kvd_core::resp::Reply;
 use kvd_core::{keyspace, storage};
-use tokio::sync::OwnedSemaphorePermit;
 
 use super::{Session, internal};
 use crate::node::{ReadLevel, Reading};
 use crate::server::host::Condition;
 use crate::server::proposed::BatchError;
 use crate::server::request::Request;
+use crate::server::worker_reads::{Permit, Turn};
 use crate::server::{Host, Shared};
 
 /// How often a read that finds expired keys advances replicated time and retries.
@@ -52,7 +52,7 @@ impl<S: Host> Session<S> {
         attempts: &mut ReadAttempts,
         requests: &[Request],
         needs_permit: bool,
-    ) -> Result<(Reading, Option<OwnedSemaphorePermit>), BatchError> {
+    ) -> Result<(Reading, Option<Permit>), BatchError> {
         let (shared, level, after) = (&self.shared, attempts.level, self.last_write);
         if std::mem::take(&mut attempts.needs_tick) {
             attempts.ticks += 1;
@@ -89,14 +89,20 @@ impl<S: Host> Shared<S> {
 }
 
 /// Waits for the right to execute these reads on a worker.
-async fn permit_for<S: Host>(shared: &Shared<S>, requests: &[Request]) -> OwnedSemaphorePermit {
+async fn permit_for<S: Host>(shared: &Shared<S>, requests: &[Request]) -> Permit {
     let runs_script = |request: &Request| {
         request.spec.has(Flags::INTERPRETED) && !request.spec.has(Flags::ALLOW_BUSY)
     };
-    match requests.iter().any(runs_script) {
-        true => shared.scripts.reader().await,
-        false => shared.worker_reads.permit().await,
+    if requests.iter().any(runs_script) {
+        let (running, turn) = (shared.scripts.reader().await, Turn::default());
+        return Permit { running, turn };
     }
+    let turn = match requests.iter().any(|request| request.spec.is_query()) {
+        true => shared.worker_reads.turn().await,
+        false => Turn::default(),
+    };
+    let running = shared.worker_reads.permit().await;
+    Permit { running, turn }
 }
 
 /// An untyped read can fail only because of the engine.

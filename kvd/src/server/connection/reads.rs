@@ -30,6 +30,7 @@ use crate::server::host::Condition;
 use crate::server::proposed::BatchError;
 use crate::server::replies::{Collector, HeldReply, OWN_BYTES};
 use crate::server::request::Request;
+use crate::server::worker_reads::Permit;
 use crate::server::{Host, Shared};
 use crate::{env, scripting};
 
@@ -189,21 +190,22 @@ impl<S: Host> Session<S> {
                 user: self.login.restricted().filter(|_| has_query).cloned(),
                 arrived,
             };
-            let outcome = if inline {
-                let outcome = run_reads(&reading, &requests, &watched, &self.shared, how);
-                drop(reading);
-                outcome
-            } else {
+            let outcome = if let Some(Permit { running, turn }) = permit {
                 let workers = self.shared.env.workers.clone();
                 let shared = self.shared.clone();
                 let ran = env::blocking(&*workers, move || {
                     let outcome = run_reads(&reading, &requests, &watched, &shared, how);
-                    drop((reading, permit));
+                    drop((reading, running));
                     (requests, watched, outcome)
                 });
                 let outcome;
-                (requests, watched, outcome) =
-                    Box::pin(ran).await.expect("a command's panic is contained");
+                (requests, watched, outcome) = Box::pin(turn.spend_on(ran))
+                    .await
+                    .expect("a command's panic is contained");
+                outcome
+            } else {
+                let outcome = run_reads(&reading, &requests, &watched, &self.shared, how);
+                drop(reading);
                 outcome
             };
             match outcome {
