@@ -74,6 +74,8 @@ pub struct Txn<'a> {
     resumed_expiry: bool,
     /// The keys of indexed databases that were written since the indexes last followed.
     touched: Vec<(Db, Box<[u8]>)>,
+    /// See [`Self::limit_indexing`].
+    indexing_room: usize,
 }
 
 /// A position that a [`Txn`] can roll back to, within one entry.
@@ -183,6 +185,7 @@ impl<'a> Txn<'a> {
             replica_ms: None,
             resumed_expiry: false,
             touched: Vec::new(),
+            indexing_room: usize::MAX,
         }
     }
 
@@ -196,6 +199,7 @@ impl<'a> Txn<'a> {
         self.replicated_ms = self.replicated_ms.max(replicated_ms);
         self.seed = seed;
         self.derived_bytes = 0;
+        self.indexing_room = usize::MAX;
         self.release_savepoints();
     }
 

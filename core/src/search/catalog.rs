@@ -54,6 +54,11 @@ pub(super) enum Status {
 }
 
 impl Catalog {
+    /// Whether `key` has a prefix of some index, be it hidden.
+    pub(crate) fn covers(&self, key: &[u8]) -> bool {
+        self.indexes.iter().any(|index| index.schema.covers(key))
+    }
+
     pub(crate) fn read(view: &View<'_>) -> Result<Arc<Catalog>, Failure> {
         let Some(hash) = view.catalog_hash()? else {
             return Ok(Arc::default());

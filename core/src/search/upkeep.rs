@@ -23,8 +23,11 @@ const PARSED_BYTES_PER_WORK: usize = 32;
 /// A step of a fill or of a deletion ends after this much work. Other writes wait for one step.
 const STEP_WORK: usize = 40_000;
 
-/// The same for the expired keys of an entry. It exceeds what an entry of new documents costs, so
-/// that expiry keeps up.
+/// After this much work, an entry's further writes to documents wait for a later entry.
+pub const ENTRY_WORK: usize = 150_000;
+
+/// An entry removes no more expired keys after this much work. It exceeds [`ENTRY_WORK`], so that
+/// expiry keeps up.
 const EXPIRY_WORK: usize = 200_000;
 
 /// The most documents that a fill takes from one scan, and a deletion from its index.
@@ -56,6 +59,7 @@ fn follow_touched(txn: &mut Txn<'_>) -> Result<usize, Failure> {
             Ok::<_, Failure>(())
         })?;
     }
+    txn.count_indexing(work);
     Ok(work)
 }
 
@@ -225,6 +229,7 @@ pub(super) fn fill(txn: &mut Txn<'_>, definition: &mut Definition) -> Result<(),
     index.counters.fill_cursor = cursor.unwrap_or(0);
     definition.is_filling = cursor.is_some();
     txn.save_index(definition.number, index.finish());
+    txn.count_indexing(work);
     Ok(())
 }
 

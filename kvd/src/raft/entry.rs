@@ -54,6 +54,9 @@ const FLAG_CALLER: u8 = 32;
 /// A forwarded batch names the user that allowed it. Sent from feature level 5 on, and never logged.
 const FLAG_GRANT: u8 = 64;
 
+/// Apply may stop between the batch's commands; see `apply::deferral`. Written from feature level 10 on.
+const FLAG_DIVISIBLE: u8 = 128;
+
 /// The flags that only announce a field.
 const FIELD_FLAGS: u8 = FLAG_DATABASE | FLAG_AUTHOR | FLAG_CALLER | FLAG_GRANT;
 
@@ -207,6 +210,16 @@ impl Group {
         self.flags & FLAG_INTERNAL != 0
     }
 
+    /// Whether apply may execute only its first commands.
+    pub(crate) fn is_divisible(&self) -> bool {
+        self.flags & FLAG_DIVISIBLE != 0
+    }
+
+    /// Allows that, for a pipeline in one database.
+    pub(crate) fn set_divisible(&mut self) {
+        self.flags |= FLAG_DIVISIBLE;
+    }
+
     /// The same batch with the commands of `builder` instead of its own, and without a caller.
     pub(crate) fn with_commands(&self, builder: GroupBuilder) -> Group {
         Group {
@@ -279,7 +292,7 @@ impl Group {
     pub fn decode(r: &mut Reader) -> Result<Self, Malformed> {
         let mut body = Reader::new(r.blob("group")?);
         let flags = body.u8("group")?;
-        if flags & !(FLAG_ALL | FLAG_INTERNAL | FIELD_FLAGS) != 0 {
+        if flags & !(FLAG_ALL | FLAG_INTERNAL | FLAG_DIVISIBLE | FIELD_FLAGS) != 0 {
             return Err(Malformed("command batch: unknown flag"));
         }
         let (origin, sequence) = (body.u64("group")?, body.u64("group")?);

@@ -18,7 +18,7 @@ pub enum Proposed {
     /// Entry `index` executed the batch.
     Executed {
         index: u64,
-        /// One for each command.
+        /// One for each command, or for the first ones of a divisible batch.
         replies: Vec<Reply>,
         script_reads: ScriptReads,
     },

@@ -10,8 +10,8 @@
 //! `pipeline`).
 //!
 //! A batch is done if its entry was applied here or answered by the leader. It may be proposed
-//! again only if it was refused before the append, or applied as void (see `scripts`). Any other
-//! outcome is unknown and never retried.
+//! again only if it was refused before the append, applied as void (see `scripts`) or deferred (see
+//! `apply::deferral`). Any other outcome is unknown and never retried.
 
 mod deadlines;
 mod forward;
@@ -49,6 +49,7 @@ use super::time::Timekeeper;
 use super::types::Written;
 use crate::access::Access;
 use crate::raft::apply::batch::resets_time;
+use crate::raft::apply::deferral::is_deferred;
 use crate::raft::entry::{Group, GroupBuilder, Stamp};
 use crate::raft::{Proposal, ReplySlot, TypeConfig, entry};
 use crate::{env, outcome};
@@ -84,7 +85,7 @@ pub(super) enum Outcome {
     Unknown,
     /// The same, because its entry has missed its deadline.
     TimedOut,
-    /// It was not applied. Its script is slow, so it must be forwarded in a request of its own.
+    /// It was not applied. It is slow or deferred, so it must be forwarded in a request of its own.
     SendAlone,
 }
 
@@ -528,7 +529,10 @@ impl Proposer {
                     this.publisher.publish_all(messages);
                     let index = response.log_id.index;
                     for (job, replies) in jobs.into_iter().zip(response.data.groups) {
-                        job.finish(Outcome::Done(Written { replies, index }));
+                        match is_deferred(&job.group, &replies) {
+                            true => this.defer(job),
+                            false => job.finish(Outcome::Done(Written { replies, index })),
+                        }
                     }
                 }
                 Err(ClientWriteError::ForwardToLeader(_)) => this.try_again(jobs),
@@ -554,6 +558,19 @@ impl Proposer {
                 .await,
         );
         Some(())
+    }
+
+    /// Puts back a batch that apply has deferred, before all younger ones so that it cannot starve.
+    fn defer(&self, job: Job) {
+        if job.shares_response {
+            return job.finish(Outcome::SendAlone);
+        }
+        let mut queue = self.queue.lock().expect("no panic while held");
+        let older = queue.iter().take_while(|other| other.since <= job.since);
+        let place = older.count();
+        queue.insert(place, job);
+        drop(queue);
+        self.wake.notify_one();
     }
 
     /// Puts back batches that were refused before they were appended.

@@ -11,6 +11,7 @@ use kvd_core::resp::Reply;
 use kvd_core::shards::{self, wire::Wire as _};
 use kvd_core::storage;
 
+use super::deferral::{defers_rest, defers_whole};
 use super::executor::Stop;
 use super::prepared::{SCRIPT_EFFECTS, apply_effects};
 use crate::raft::codec::Malformed;
@@ -143,6 +144,9 @@ pub(super) fn run_group(
     if txn.slot_state().is_shared && !is_served(group, txn)? {
         return Ok(vec![slots::misplaced()]);
     }
+    if defers_whole(group, txn)? {
+        return Ok(Vec::new());
+    }
     if !group.is_empty() {
         txn.set_used();
     }
@@ -156,7 +160,7 @@ pub(super) fn run_group(
     // After one run has failed there is no other, so no command is executed more than twice.
     let mut allows_runs = interceptor.is_none() && !group.is_internal();
     let mut args = Vec::new();
-    while progress.commands.next_into(&mut args)? {
+    while progress.commands.next_into(&mut args)? && !defers_rest(group, &args, txn)? {
         let reply = match &mut interceptor {
             _ if group.is_internal() => run_internal(&args, txn, asked)?,
             Some(execute) => execute(&progress.call(&args), txn)?,

@@ -7,6 +7,7 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
+use kvd_core::command::data::search::ENTRY_WORK;
 use kvd_core::command::replicated::acl::USERS_KEY;
 use kvd_core::keyspace::encoding::system_key;
 use kvd_core::keyspace::{Databases, Db, Failure, Finished, State, Txn, View};
@@ -20,6 +21,7 @@ use tokio::time::Instant;
 use super::batch::{GroupError, prefetch, resets_time, run_group};
 pub use super::batch::{META_DELETE, META_DIGEST, META_SET};
 use super::checkpoints::replay_work;
+use super::deferral::is_deferred;
 use super::history::HistoryHash;
 use super::notify::{Authored, Notifications};
 use super::position::Position;
@@ -116,8 +118,12 @@ impl Outcome {
 
     /// Adds the replies of a batch, and the range of its keyspace events.
     pub(super) fn add(&mut self, group: &Group, replies: Vec<Reply>, events: Range<usize>) {
+        // The origin of a deferred batch goes on waiting.
+        self.origins.push(match is_deferred(group, &replies) {
+            true => (0, 0),
+            false => (group.origin, group.sequence),
+        });
         self.applied.groups.push(replies);
-        self.origins.push((group.origin, group.sequence));
         if let Some(author) = group.author {
             self.authored.push(Authored { author, events });
         }
@@ -556,6 +562,10 @@ fn apply(
         |guard| guard.expiry_limit,
     );
     outcome.expired = progress.begin_entry(txn, index, stamp, limit)?;
+    // The results of scripts depend on all commands before them, so the leader has bounded their entry.
+    if guard.is_none() {
+        txn.limit_indexing(ENTRY_WORK);
+    }
     prefetch(&groups, false, txn);
     for (ordinal, group) in groups.iter().enumerate() {
         let first_event = txn.event_count();

@@ -2,6 +2,7 @@
 
 pub(crate) mod batch;
 pub(crate) mod checkpoints;
+pub(crate) mod deferral;
 mod digests;
 pub mod executor;
 mod flusher;

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use kvd_core::command;
 use kvd_core::command::Call;
+use kvd_core::command::data::search::ENTRY_WORK;
 use kvd_core::command::replicated::eval::is_interpreted;
 use kvd_core::keyspace::{Databases, Txn};
 use kvd_core::level::{HISTORY_LEVEL, OPERATIONS_LEVEL};
@@ -217,6 +218,8 @@ impl Rehearsal<'_> {
                 break;
             }
             let (seed, first_event) = (group_seed(self.stamp.seed, ordinal), txn.event_count());
+            // Time bounds the entry, and this bounds a pipeline. Its deferred commands are not logged.
+            txn.limit_indexing(ENTRY_WORK);
             let batch = self.rewrite(group, &mut txn, seed).map_err(stop)?;
             bytes += batch.group.bytes() + batch.messages.iter().map(Message::bytes).sum::<usize>();
             if bytes > self.allowance.bytes + ERROR_BYTES || self.control.is_cancelled() {

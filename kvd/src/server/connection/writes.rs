@@ -7,10 +7,11 @@ use kvd_core::level::DATA_TYPES_LEVEL;
 use kvd_core::resp::Reply;
 use tokio::time::Instant;
 
-use super::batch::Batch;
+use super::batch::{Batch, resolve};
 use super::slots::Hold;
 use super::socket::Disconnected;
 use super::transaction::Watched;
+use crate::raft::apply::rehearsal::has_scripts;
 use crate::raft::entry::{Group, GroupBuilder, Rule};
 use crate::server::Host;
 use crate::server::connection::{Connection, Session, internal};
@@ -18,11 +19,31 @@ use crate::server::host::Condition;
 use crate::server::proposed::{BatchError, Proposed};
 use crate::server::request::Request;
 
+/// Whether apply may execute only the first requests of a batch; see `apply::deferral`.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Division {
+    Allowed,
+    Forbidden,
+}
+
 impl<S: Host> Connection<S> {
     pub(super) async fn execute_writes(&mut self, mut batch: Batch) -> Result<(), Disconnected> {
         let (requests, started, mut hold) = (&mut batch.requests, Instant::now(), Hold::default());
         let mut replies = loop {
-            break match self.session.propose(requests.iter(), &Watched::new()).await {
+            let watched = &Watched::new();
+            let proposed = self
+                .session
+                .propose_as(Division::Allowed, requests.iter(), watched);
+            break match proposed.await {
+                Ok(replies) if (1..requests.len()).contains(&replies.len()) => {
+                    let (done, protocol) = (&requests[..replies.len()], self.session.protocol);
+                    self.session.count(done, &replies, started);
+                    let mut replies = replies.into_iter();
+                    resolve(requests, &mut batch.order, |request| {
+                        Some(request.shaped(replies.next()?, protocol))
+                    });
+                    continue;
+                }
                 Ok(replies) => replies,
                 Err(BatchError::Misplaced) => {
                     Box::pin(hold.back_off()).await;
@@ -71,9 +92,23 @@ impl<S: Host> Session<S> {
         requests: impl Iterator<Item = &'r Request> + Clone,
         watched: &Watched,
     ) -> Result<Vec<Reply>, BatchError> {
+        self.propose_as(Division::Forbidden, requests, watched)
+            .await
+    }
+
+    /// Returns the replies of the requests that were executed.
+    async fn propose_as<'r>(
+        &mut self,
+        division: Division,
+        requests: impl Iterator<Item = &'r Request> + Clone,
+        watched: &Watched,
+    ) -> Result<Vec<Reply>, BatchError> {
         // The first request was allowed by the oldest version of the user.
         let grant = requests.clone().next().and_then(|first| first.grant);
-        match self.propose_once(requests.clone(), watched, grant).await {
+        match self
+            .propose_once(division, requests.clone(), watched, grant)
+            .await
+        {
             Err(BatchError::UserChanged) => {
                 Box::pin(self.retry_with_current_user(requests.collect(), watched)).await
             }
@@ -99,7 +134,7 @@ impl<S: Host> Session<S> {
         let replies = match allowed.is_empty() {
             true => Vec::new(),
             false => {
-                self.propose_once(allowed.into_iter(), watched, None)
+                self.propose_once(Division::Forbidden, allowed.into_iter(), watched, None)
                     .await?
             }
         };
@@ -108,6 +143,7 @@ impl<S: Host> Session<S> {
 
     async fn propose_once<'r>(
         &mut self,
+        division: Division,
         requests: impl Iterator<Item = &'r Request> + Clone,
         watched: &Watched,
         grant: Option<u64>,
@@ -116,6 +152,14 @@ impl<S: Host> Session<S> {
         group.grant = grant;
         group.author = self.author();
         group.caller = self.script_caller(requests.clone());
+        // A cluster with an index knows the flag. A tracking client's scripts add a reply, which only
+        // its place distinguishes from a command's.
+        if division == Division::Allowed
+            && self.shared.host.has_indexes()
+            && (group.author.is_none() || !has_scripts([&group]))
+        {
+            group.set_divisible();
+        }
         let commands = group.len();
         let proposed = self.shared.host.propose(group).await;
         self.record_write(proposed.index());

@@ -4,14 +4,16 @@ pub(crate) mod query;
 #[cfg(test)]
 mod tests;
 pub(crate) mod unsupported;
+mod work;
 
 use std::sync::Arc;
 
 pub use self::query::{ACCESS_CHECK, DELETION_WAIT, QueryContext, run_query};
+pub use self::work::{ENTRY_WORK, INDEXED_BYTES_MAX, indexed_bytes, may_index};
 use crate::command::args::{error, is_word, syntax_error};
 use crate::command::table::columns::Family;
 use crate::command::table::flag_sets::{GROWS, NOSCRIPT};
-use crate::command::{Answer, Call, Failure, Flags, Group, Role, Spec, contained};
+use crate::command::{Answer, Call, Failure, Flags, Role, Spec, contained};
 use crate::keyspace::Txn;
 use crate::level::DOCUMENTS_LEVEL;
 use crate::resp::Reply;
@@ -147,26 +149,6 @@ impl<'a> Change<'a> {
             }
             _ => Change::Existing(args[1], manage::UNKNOWN_INDEX),
         }
-    }
-}
-
-/// While there are indexes, a batch and an entry end after this many [`indexed_bytes`]. So much text
-/// has about 10,000 words, which take tens of milliseconds to index.
-pub const INDEXED_BYTES_MAX: usize = 64 << 10;
-
-/// A short request may change or remove a long document, so each counts as at least this many bytes.
-const DOCUMENT_BYTES_MIN: usize = 512;
-
-/// How many bytes of hashes and JSON documents an index may have to process for a request of
-/// `arguments` arguments and `bytes` bytes.
-#[inline]
-pub fn indexed_bytes(spec: &Spec, arguments: usize, bytes: usize) -> usize {
-    match spec.family() {
-        _ if !spec.is_write() => 0,
-        Family::Hash | Family::Json | Family::Scripting => bytes.max(DOCUMENT_BYTES_MIN),
-        Family::Released(Group::Generic) => bytes.max(DOCUMENT_BYTES_MIN * (arguments - 1)),
-        _ if spec.is(Role::Once) => bytes.max(DOCUMENT_BYTES_MIN),
-        _ => 0,
     }
 }
 

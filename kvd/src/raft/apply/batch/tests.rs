@@ -177,3 +177,48 @@ fn below_level_7_once_stores_the_errors_that_older_members_store() {
         );
     }
 }
+
+#[test]
+fn only_writes_to_documents_wait_once_an_entry_has_done_its_indexing() {
+    let store = Store::new(Arc::new(MemoryEngine::new()));
+    let of = |lines: &str| {
+        group(
+            Rule::Each,
+            &Vec::from_iter(lines.split("; ").map(From::from)),
+        )
+    };
+    let setup = "FT.CREATE i PREFIX 1 d: SCHEMA n NUMERIC; HSET d:1 n 1; HSET d:2 n 1";
+    apply(&store, 1, &of(setup), false);
+    let base = store.latest();
+    let mut txn = Txn::new(&base, 2, 2000, 0, Limits::default()).unwrap();
+    txn.limit_indexing(1);
+    let mut executed = |lines, is_divisible| {
+        let mut group = of(lines);
+        if is_divisible {
+            group.set_divisible();
+        }
+        run_group(&group, &mut txn, 0, &mut false, None).map_or(usize::MAX, |done| done.len())
+    };
+    assert_eq!(
+        executed("HSET d:1 n 2; INCR c; HSET d:1 n 3; INCR c", true),
+        2
+    );
+    for write in [
+        "HSET d:new n 1",
+        "DEL x d:2",
+        "SET d:2 text",
+        "RENAME x d:3",
+        "FT.CREATE j SCHEMA n TAG",
+    ] {
+        assert_eq!(executed(write, true), 0, "{write}");
+    }
+    assert_eq!(executed("INCR c; HSET d:1 n 3", false), 0);
+    let others = "HSET x n 1; SET d:4 text; HGET d:1 n; SELECT 1; HSET d:1 n 3";
+    assert_eq!(executed(others, false), 5);
+    txn.select(kvd_core::keyspace::Db::FIRST);
+    let mut count = Vec::new();
+    (txn.view()
+        .string(b"c", |value: &[u8]| count = value.to_vec()))
+    .unwrap();
+    assert_eq!(count, b"1");
+}

@@ -1,0 +1,55 @@
+//! Defers commands to a later entry, once an entry has done its share of indexing work.
+//!
+//! A short command can change a long document, so only apply knows the work. Every member counts the
+//! same, and defers the same commands. A command that concerns no index is deferred only with its
+//! batch.
+//!
+//! A batch that is deferred whole has no replies, and the leader proposes it again. A divisible batch
+//! has the replies of its first commands, and its connection proposes the others.
+
+use kvd_core::command;
+use kvd_core::command::data::search::may_index;
+use kvd_core::keyspace::Txn;
+use kvd_core::resp::Reply;
+
+use super::batch::GroupError;
+use crate::raft::entry::Group;
+
+/// Whether apply has executed nothing of `group`, which must be proposed again.
+pub(crate) fn is_deferred(group: &Group, replies: &[Reply]) -> bool {
+    replies.is_empty() && !group.is_empty()
+}
+
+/// Whether a batch that cannot be divided must wait for a later entry.
+pub(super) fn defers_whole(group: &Group, txn: &Txn<'_>) -> Result<bool, GroupError> {
+    if txn.has_indexing_room() || group.is_internal() || group.is_divisible() {
+        return Ok(false);
+    }
+    let (mut commands, mut args, mut db) = (group.commands(), Vec::new(), group.db);
+    while commands.next_into(&mut args)? {
+        let Ok(spec) = command::lookup(&args) else {
+            continue;
+        };
+        if may_index(spec, &args, db, &txn.view())? {
+            return Ok(true);
+        }
+        db = command::selected(spec, &args).unwrap_or(db);
+    }
+    Ok(false)
+}
+
+/// Whether `group` ends before the command `args`.
+#[inline]
+pub(super) fn defers_rest(
+    group: &Group,
+    args: &[&[u8]],
+    txn: &Txn<'_>,
+) -> Result<bool, GroupError> {
+    if txn.has_indexing_room() || !group.is_divisible() {
+        return Ok(false);
+    }
+    let Ok(spec) = command::lookup(args) else {
+        return Ok(false);
+    };
+    Ok(may_index(spec, args, group.db, &txn.view())?)
+}
