@@ -170,6 +170,7 @@ impl Searcher<'_> {
             let term = terms::of_word(field, word);
             visit(&term, self.index.ranks(POSTINGS, &term)?)
         };
+        let spend = |rows| self.budget.spend(rows);
         match (pattern, &self.schema.fields[field].kind) {
             (
                 Pattern::Stemmed(word),
@@ -196,7 +197,7 @@ impl Searcher<'_> {
                 self.index.scan(WORDS, all, |key, _| {
                     let word = terms::stemmed_word(key)?;
                     self.budget.spend(1 + word.len())?;
-                    if pattern.matches(word) {
+                    if pattern.matches(word, spend)? {
                         visit_word(word)
                     } else {
                         Ok(())
@@ -207,7 +208,7 @@ impl Searcher<'_> {
                 .index
                 .terms(&terms::of_prefix(field, pattern.prefix()), |term, ranks| {
                     self.budget.spend(ROWS_PER_TERM + term.len())?;
-                    if pattern.matches(&terms::word_of(term)) {
+                    if pattern.matches(&terms::word_of(term), spend)? {
                         visit(term, ranks)
                     } else {
                         Ok(())

@@ -44,7 +44,8 @@ fn check(node: &Node, schema: &Schema, word: &[u8]) {
     };
     let are_texts = |all: &[usize]| !all.is_empty() && all.iter().all(|one| has_kind(one, "TEXT"));
     if let Node::Word { pattern, .. } | Node::Tag { pattern, .. } = node {
-        assert!(!pattern.matches(word) || word.starts_with(pattern.prefix()));
+        let matches = pattern.matches(word, |_| Ok::<_, ()>(()));
+        assert!(matches == Ok(false) || word.starts_with(pattern.prefix()));
     }
     match node {
         Node::All => {}

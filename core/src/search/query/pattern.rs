@@ -7,17 +7,25 @@ use super::Pattern;
 /// The longest wildcard or fuzzy pattern. Matching takes its length times the word's.
 pub(super) const PATTERN_BYTES_MAX: usize = 1024;
 
+/// Comparing this many bytes takes as long as a scanned row.
+const BYTES_PER_ROW: usize = 32;
+
 impl Pattern {
-    /// For `Stemmed`, only the word itself matches.
-    pub(crate) fn matches(&self, word: &[u8]) -> bool {
-        match self {
+    /// For `Stemmed`, only the word itself matches. `spend` is told of work beyond one pass over the
+    /// word, in rows, and can end it.
+    pub(crate) fn matches<E>(
+        &self,
+        word: &[u8],
+        spend: impl Fn(usize) -> Result<(), E>,
+    ) -> Result<bool, E> {
+        Ok(match self {
             Pattern::Exact(text) | Pattern::Stemmed(text) => word == text,
             Pattern::Prefix(text) => word.starts_with(text),
             Pattern::Suffix(text) => word.ends_with(text),
             Pattern::Infix(text) => memchr::memmem::find(word, text).is_some(),
-            Pattern::Wildcard(pattern) => matches_wildcard(pattern, word),
+            Pattern::Wildcard(pattern) => matches_wildcard(pattern, word, spend)?,
             Pattern::Fuzzy(text, edits) => is_within(text, word, usize::from(*edits)),
-        }
+        })
     }
 
     /// What every word that [`Pattern::matches`] starts with.
@@ -42,7 +50,11 @@ fn characters(text: &[u8]) -> impl Iterator<Item = &[u8]> {
 }
 
 /// Backtracks only to the last star.
-fn matches_wildcard(mut pattern: &[u8], mut word: &[u8]) -> bool {
+fn matches_wildcard<E>(
+    mut pattern: &[u8],
+    mut word: &[u8],
+    spend: impl Fn(usize) -> Result<(), E>,
+) -> Result<bool, E> {
     let mut last_star = None;
     while let Some(character) = characters(word).next() {
         match pattern {
@@ -57,15 +69,16 @@ fn matches_wildcard(mut pattern: &[u8], mut word: &[u8]) -> bool {
             }
             _ => {
                 let Some((rest, tried)) = last_star else {
-                    return false;
+                    return Ok(false);
                 };
+                spend((tried.len() - word.len()) / BYTES_PER_ROW)?;
                 let skipped = characters(tried).next().map_or(0, <[u8]>::len);
                 (pattern, word) = (rest, &tried[skipped..]);
                 last_star = Some((pattern, word));
             }
         }
     }
-    pattern.iter().all(|&byte| byte == b'*')
+    Ok(pattern.iter().all(|&byte| byte == b'*'))
 }
 
 /// Whether the Levenshtein distance, in characters, is at most `edits`.
@@ -94,6 +107,10 @@ fn is_within(text: &[u8], word: &[u8], edits: usize) -> bool {
 mod tests {
     use super::*;
 
+    fn is_match(pattern: &Pattern, word: &[u8]) -> bool {
+        pattern.matches(word, |_| Ok::<_, ()>(())).unwrap()
+    }
+
     #[test]
     fn patterns_match_their_words() {
         let wildcard = |text: &str| Pattern::Wildcard(text.into());
@@ -118,7 +135,7 @@ mod tests {
                 "sittings ki",
             ),
         ] {
-            let matches = |word: &str| pattern.matches(word.as_bytes());
+            let matches = |word: &str| is_match(&pattern, word.as_bytes());
             assert!(matching.split(' ').all(matches), "{pattern:?}");
             assert!(!others.split(' ').any(matches), "{pattern:?}");
             assert_eq!(pattern.prefix(), prefix.as_bytes());
@@ -128,6 +145,6 @@ mod tests {
     #[test]
     fn many_stars_take_no_exponential_time() {
         let pattern = Pattern::Wildcard(("*a".repeat(500) + "b").into());
-        assert!(!pattern.matches(&[b'a'; 2000]));
+        assert!(!is_match(&pattern, &[b'a'; 2000]));
     }
 }

@@ -139,6 +139,19 @@ fn a_phrase_keeps_the_time_limit_within_one_document() {
 }
 
 #[test]
+fn a_wildcard_keeps_the_time_limit_within_one_tag() {
+    let mut client = client();
+    client.ok(CREATE);
+    client.ok(&format!("HSET d:1 t {}b", "a".repeat(4000)));
+    let calls = Cell::new(0);
+    let ticking = || Duration::from_millis(calls.replace(calls.get() + 1));
+    let wildcard = format!("@t:{{w'*{}b'}} DIALECT 2", "a".repeat(1000));
+    let query = format!("FT.SEARCH i {wildcard} TIMEOUT 8");
+    assert_error(client.query(&query, None, &ticking), "Timeout");
+    assert_eq!(client.total(&wildcard), 1);
+}
+
+#[test]
 fn a_path_that_repeats_its_matches_leaves_the_document_out() {
     let mut client = client();
     client.ok("FT.CREATE i ON JSON SCHEMA $[0,0,0][0,0,0] AS x TEXT");
