@@ -1,6 +1,6 @@
 //! Distances between vectors, which are packed little-endian numbers at any alignment.
 
-use std::ops::{Add, Mul, Sub};
+use std::ops::{Add, Mul, Range, Sub};
 
 use rustc_apfloat::ieee::{BFloat, Double, Half};
 use rustc_apfloat::{Float, FloatConvert};
@@ -9,6 +9,9 @@ use super::schema::{Element, Metric, VectorField};
 
 /// Independent sums let the compiler use vector instructions without reordering additions.
 const LANES: usize = 16;
+
+/// Squares of lengths that FLOAT32 can sum without an overflow or a loss of digits.
+const SAFE_SQUARES: Range<f64> = 1e-30..1e30;
 
 /// Measures distances from one vector. [`super::number::text`] prints them.
 #[derive(Debug, Clone)]
@@ -73,13 +76,38 @@ impl Distance {
             Metric::L2 => sum(probe, vector, |a, b| (a - read(b)) * (a - read(b))),
             Metric::InnerProduct => 1.0 - product(),
             Metric::Cosine => {
-                let squares = self.square * sum(probe, vector, |_, b| read(b) * read(b));
-                if squares == 0.0 {
-                    return 1.0;
-                }
-                (1.0 - product() / squares.sqrt()).clamp(0.0, 2.0)
+                let squares = [self.square, sum(probe, vector, |_, b| read(b) * read(b))];
+                let cosine = if squares.iter().all(|square| SAFE_SQUARES.contains(square)) {
+                    product() / (squares[0] * squares[1]).sqrt()
+                } else {
+                    let vector = vector.iter().map(|&number| read(number).into());
+                    scaled_cosine(probe.iter().map(|&number| number.into()), vector)
+                };
+                (1.0 - cosine).clamp(0.0, 2.0)
             }
         }
+    }
+}
+
+/// The cosine of vectors whose squares would overflow or vanish. Their lengths do not matter to it.
+#[cold]
+fn scaled_cosine(
+    left: impl Iterator<Item = f64> + Clone,
+    right: impl Iterator<Item = f64> + Clone,
+) -> f64 {
+    let larger = |largest: f64, number: f64| largest.max(number.abs());
+    let left_scale = left.clone().fold(f64::MIN_POSITIVE, larger);
+    let right_scale = right.clone().fold(f64::MIN_POSITIVE, larger);
+    let (mut product, mut left_square, mut right_square) = (0.0, 0.0, 0.0);
+    for (a, b) in left.zip(right) {
+        let (a, b) = (a / left_scale, b / right_scale);
+        product += a * b;
+        left_square += a * a;
+        right_square += b * b;
+    }
+    match left_square * right_square {
+        0.0 => 0.0,
+        squares => product / squares.sqrt(),
     }
 }
 
@@ -213,6 +241,16 @@ mod tests {
                     distance(element, metric, &[1.0], &[f64::NAN]),
                     f64::INFINITY
                 );
+            }
+        }
+    }
+
+    #[test]
+    fn a_cosine_does_not_depend_on_the_lengths() {
+        for (element, huge) in [(Element::Float32, 1e30), (Element::Float64, 1e300)] {
+            for (a, b) in [(huge, 1.0), (huge, huge), (1.0, 1.0 / huge)] {
+                let measured = distance(element, Metric::Cosine, &[a, 0.0], &[3.0 * b, 4.0 * b]);
+                assert!((measured - 0.4).abs() < 1e-6, "{element:?} {a} {b}");
             }
         }
     }
