@@ -70,9 +70,9 @@ impl<'a> Loader<'a> {
         for (shard, batch) in self.batches.into_iter().enumerate() {
             self.destination.load(shard, batch)?;
         }
-        let mut libraries = self.indexes;
-        self.libraries.write(&mut libraries.records);
-        Ok((libraries, self.summary))
+        let mut definitions = self.indexes;
+        self.libraries.write(&mut definitions.records);
+        Ok((definitions, self.summary))
     }
 }
 

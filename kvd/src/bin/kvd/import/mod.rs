@@ -158,8 +158,8 @@ impl Import {
         let (now_ms, skip) = (sessions.now_ms(), &mut |misfit| self.skip(&misfit));
         let mut loader = Loader::new(sessions, now_ms, skip);
         dataset.read(self, "importing", limits, &mut loader)?;
-        let (libraries, summary) = loader.finish()?;
-        sessions.publish(&libraries)?;
+        let (definitions, summary) = loader.finish()?;
+        sessions.publish(&definitions)?;
         let time = stopwatch() - began;
         let shards = match sessions.shards() {
             1 => String::new(),

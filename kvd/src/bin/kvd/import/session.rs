@@ -104,16 +104,16 @@ impl Session {
     }
 
     /// Makes the loaded keys visible.
-    pub(super) fn publish(&mut self, position: &str, libraries: &Batch) -> Result<()> {
+    pub(super) fn publish(&mut self, position: &str, definitions: &Batch) -> Result<()> {
         self.target.settle(0)?;
         check_stop()?;
-        self.publish_loaded(position, libraries)
+        self.publish_loaded(position, definitions)
     }
 
     /// The same once all keys are acknowledged, even if the user has asked to stop.
-    pub(super) fn publish_loaded(&mut self, position: &str, libraries: &Batch) -> Result<()> {
+    pub(super) fn publish_loaded(&mut self, position: &str, definitions: &Batch) -> Result<()> {
         self.may_have_published = true;
-        self.step("PUBLISH", Some(position), libraries)
+        self.step("PUBLISH", Some(position), definitions)
     }
 
     /// A step that the cluster has refused has no effect, and another can take its place.

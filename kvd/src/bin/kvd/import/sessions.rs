@@ -66,16 +66,16 @@ impl Sessions {
     }
 
     /// Makes the loaded keys visible, and ends the import.
-    pub(super) fn publish(&mut self, libraries: &Batch) -> Result<()> {
+    pub(super) fn publish(&mut self, definitions: &Batch) -> Result<()> {
         if let [only] = &mut self.all[..] {
-            only.publish("", libraries)?;
+            only.publish("", definitions)?;
             return only.finish();
         }
         // This also waits for the last keys. A new shard would lack the libraries.
         Owners::ask(self.all.iter_mut().map(|session| &mut session.target))?;
         check_stop()?;
         for session in &mut self.all {
-            session.publish_loaded(PUBLISHED, libraries)?;
+            session.publish_loaded(PUBLISHED, definitions)?;
         }
         self.all.iter_mut().try_for_each(Session::finish)
     }

@@ -148,8 +148,8 @@ impl<'a> Replay<'a> {
         };
         let mut loader = Loader::new(&mut self.keyspace, 0, skip);
         let facts = read_rdb((name, file), Form::Preamble, LIMITS, &mut loader)?;
-        let (libraries, summary) = loader.finish()?;
-        self.batch = libraries;
+        let (definitions, summary) = loader.finish()?;
+        self.batch = definitions;
         self.notes.extend(summary.notes);
         self.is_sharded |= facts.is_sharded;
         Ok(facts.bytes)

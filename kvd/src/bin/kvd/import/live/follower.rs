@@ -313,7 +313,7 @@ impl<'a, 'w> Follower<'a, 'w> {
             let db = facts?.stream_db;
             positions.push(Position { db, ..position });
         }
-        let (libraries, mut summary) = loader.finish()?;
+        let (definitions, mut summary) = loader.finish()?;
         if has_listed {
             summary.notes.remove(indexes::LEFT_OUT);
         }
@@ -321,7 +321,7 @@ impl<'a, 'w> Follower<'a, 'w> {
             self.streams[n].commands =
                 commands(&self.watch.topology, n, position, &self.session.target);
         }
-        self.session.publish(&self.position(), &libraries)?;
+        self.session.publish(&self.position(), &definitions)?;
         (import.say)(&format!("loaded the snapshot\n{summary}"));
         if !import.cutover.load(Ordering::Relaxed) {
             (import.say)(&format!(
