@@ -49,7 +49,8 @@ pub trait Host: Clone + Send + Sync + 'static {
     fn publish(&self, message: Message) -> usize;
     /// Whether point reads may run on an I/O thread.
     fn reads_are_fast(&self) -> bool;
-    /// Whether a database may have a search index, which makes writes of documents costly.
+    /// Whether a database may have a search index, which makes writes of documents costly. Never below
+    /// the feature level of indexes.
     fn has_indexes(&self) -> bool;
     /// The Raft runtime, while this node is the leader. A lone writer's connection moves there.
     fn leading_runtime(&self) -> Option<tokio::runtime::Handle>;

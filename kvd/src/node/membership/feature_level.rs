@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use kvd_core::keyspace::Db;
 use kvd_core::keyspace::collection::ENGINE_VALUE_BYTES;
-use kvd_core::level::{DATA_TYPES_LEVEL, FEATURE_LEVEL, FIRST_LEVEL};
+use kvd_core::level::{DATA_TYPES_LEVEL, DOCUMENTS_LEVEL, FEATURE_LEVEL, FIRST_LEVEL};
 use kvd_core::resp::Reply;
 use kvd_core::{command, storage};
 use tokio::time::{sleep, timeout};
@@ -78,6 +78,9 @@ impl Levels {
         }
         if group.author.is_some() {
             self.require_level("client|tracking", DATA_TYPES_LEVEL)?;
+        }
+        if group.is_divisible() {
+            self.require_level("ft.create", DOCUMENTS_LEVEL)?;
         }
         let (mut commands, mut args) = (group.commands(), Vec::new());
         while let Ok(true) = commands.next_into(&mut args) {

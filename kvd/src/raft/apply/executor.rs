@@ -11,7 +11,7 @@ use kvd_core::command::data::search::ENTRY_WORK;
 use kvd_core::command::replicated::acl::USERS_KEY;
 use kvd_core::keyspace::encoding::system_key;
 use kvd_core::keyspace::{Databases, Db, Failure, Finished, State, Txn, View};
-use kvd_core::level::{OPERATIONS_LEVEL, SHARDS_LEVEL};
+use kvd_core::level::{DOCUMENTS_LEVEL, OPERATIONS_LEVEL, SHARDS_LEVEL};
 use kvd_core::resp::Reply;
 use kvd_core::storage::Store;
 use kvd_core::{crash_point, search, shards, storage};
@@ -251,9 +251,10 @@ impl Executor {
         self.databases.as_ref().is_none_or(Databases::any_expiring)
     }
 
-    /// Whether a database may have a search index.
+    /// Whether a database may have a search index. If so, every member knows indexes.
     pub(super) fn has_indexes(&self) -> bool {
-        self.databases.as_ref().is_none_or(Databases::any_indexed)
+        self.position().level >= DOCUMENTS_LEVEL
+            && self.databases.as_ref().is_none_or(Databases::any_indexed)
     }
 
     pub(super) fn routing(&self) -> &Arc<Routing> {

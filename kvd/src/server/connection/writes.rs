@@ -152,8 +152,7 @@ impl<S: Host> Session<S> {
         group.grant = grant;
         group.author = self.author();
         group.caller = self.script_caller(requests.clone());
-        // A cluster with an index knows the flag. A tracking client's scripts add a reply, which only
-        // its place distinguishes from a command's.
+        // A tracking client's scripts add a reply, which only its place distinguishes from a command's.
         if division == Division::Allowed
             && self.shared.host.has_indexes()
             && (group.author.is_none() || !has_scripts([&group]))

@@ -2,6 +2,7 @@
 
 use std::thread;
 
+use kvd_tests::shards::start;
 use kvd_tests::{Client, Node, assert_equal_replicas, cluster, leader, shared};
 
 use crate::dialogue::{Dialogue as _, shown};
@@ -47,6 +48,20 @@ fn a_pipeline_takes_several_entries_and_keeps_its_order() {
         assert!(entries >= WRITES / WRITES_PER_ENTRY, "{entries}: {write}");
     }
     assert_count(&nodes, count);
+}
+
+/// Until it applies an entry, a member that has just started does not know that it has no index.
+#[test]
+fn the_first_write_after_a_start_needs_no_feature_level_10() {
+    let (_shared, temp) = (shared(), tempfile::tempdir().unwrap());
+    let mut nodes = start(temp.path(), 0, 3, &["--max-feature-level=9"]);
+    let follower = (leader(&nodes) + 1) % 3;
+    for count in ["1", "2"] {
+        assert_equal_replicas(&nodes);
+        assert_eq!(nodes[follower].terminate(), Some(0));
+        nodes[follower].start();
+        nodes[follower].client().asks("INCR n", count);
+    }
 }
 
 #[test]
