@@ -53,3 +53,25 @@ pub(super) fn defers_rest(
     };
     Ok(may_index(spec, args, group.db, &txn.view())?)
 }
+
+#[cfg(test)]
+mod tests {
+    use kvd_core::level::FEATURE_LEVEL;
+
+    use crate::raft::apply::inspect::first_batches;
+    use crate::raft::fixtures::{executor, group, stamp, stamped};
+
+    #[test]
+    fn an_entry_that_a_restore_shortens_defers_the_same_batches() {
+        let text = "word ".repeat(100_000);
+        let mut groups = vec![group(&["FT.CREATE", "i", "SCHEMA", "t", "TEXT"])];
+        groups.push(group(&["HSET", "d", "t", &text]));
+        groups.extend([(); 3].map(|()| group(&["HINCRBY", "d", "n", "1"])));
+        let whole = stamped(1, stamp(FEATURE_LEVEL, 1000), &groups);
+        for entry in [first_batches(&whole, 4).unwrap(), whole] {
+            let outcome = executor().apply([&entry].into_iter()).unwrap().remove(0);
+            let executed = Vec::from_iter(outcome.applied.groups.iter().map(Vec::len));
+            assert_eq!(executed[..4], [1, 1, 1, 0]);
+        }
+    }
+}

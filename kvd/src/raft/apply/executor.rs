@@ -563,8 +563,7 @@ fn apply(
         |guard| guard.expiry_limit,
     );
     outcome.expired = progress.begin_entry(txn, index, stamp, limit)?;
-    // The results of scripts depend on all commands before them, so the leader has bounded their entry.
-    if guard.is_none() {
+    if guard.is_none_or(|guard| guard.defers) {
         txn.limit_indexing(ENTRY_WORK);
     }
     prefetch(&groups, false, txn);

@@ -51,10 +51,11 @@ pub(crate) fn has_shard_step(entry: &Entry) -> bool {
 /// An entry with only its first `count` batches; `None` unless it has more.
 pub(crate) fn first_batches(entry: &Entry, count: usize) -> Option<Entry> {
     let (stamp, mut groups, guard) = decode(entry).filter(|(_, all, _)| all.len() > count)?;
-    // It must remove the same expired keys as the whole entry.
+    // It must remove the same expired keys as the whole entry, and defer the same commands.
     let guard = guard.unwrap_or(Guard {
         index: entry.log_id.index,
         expiry_limit: super::executor::expiry_limit(groups.iter().map(Group::len).sum()),
+        defers: true,
     });
     groups.truncate(count);
     groups.push(guard.to_group());

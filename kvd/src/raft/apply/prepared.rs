@@ -33,6 +33,8 @@ pub(super) const SCRIPT_EFFECTS: &[u8] = b"SCRIPT.EFFECTS";
 
 const META_PREPARED: &[u8] = b"META.PREPARED";
 
+const DEFERS: &[u8] = b"DEFERS";
+
 /// The conditions under which an entry's scripts ran.
 #[derive(Clone, Copy)]
 pub(super) struct Guard {
@@ -41,16 +43,17 @@ pub(super) struct Guard {
     /// How many expired keys the entry removes at most. The usual limit depends on the number of
     /// commands, which is not known until the scripts have run.
     pub(super) expiry_limit: usize,
+    /// Whether apply may defer commands. Not in the log: the results of scripts depend on all commands
+    /// before them. A restore sets it when it shortens an entry without scripts.
+    pub(super) defers: bool,
 }
 
 impl Guard {
     pub(super) fn to_group(self) -> Group {
         let mut group = GroupBuilder::internal();
-        group.command(&[
-            META_PREPARED,
-            &self.index.to_le_bytes(),
-            &(self.expiry_limit as u64).to_le_bytes(),
-        ]);
+        let numbers = [self.index, self.expiry_limit as u64].map(u64::to_le_bytes);
+        let args = [META_PREPARED, &numbers[0], &numbers[1], DEFERS];
+        group.command(&args[..args.len() - usize::from(!self.defers)]);
         group.finish()
     }
 
@@ -68,13 +71,16 @@ impl Guard {
             Vec::new(),
         );
         last.commands().next_into(&mut args).ok()?;
-        let [META_PREPARED, index, expiry_limit] = args[..] else {
-            return None;
+        let (index, expiry_limit, defers) = match args[..] {
+            [META_PREPARED, index, limit] => (index, limit, false),
+            [META_PREPARED, index, limit, DEFERS] => (index, limit, true),
+            _ => return None,
         };
         let number = |bytes: &[u8]| bytes.try_into().ok().map(u64::from_le_bytes);
         let guard = Guard {
             index: number(index)?,
             expiry_limit: number(expiry_limit)? as usize,
+            defers,
         };
         groups.pop();
         Some(guard)

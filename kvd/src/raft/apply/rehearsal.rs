@@ -199,6 +199,7 @@ impl Rehearsal<'_> {
             expiry_limit: expiry_limit(
                 COMMANDS_PER_SCRIPT * groups.iter().map(Group::len).sum::<usize>(),
             ),
+            defers: false,
         };
         let (mut outcome, entry_began) = (Outcome::new(), Instant::now());
         outcome.expired = progress.begin_entry(&mut txn, index, self.stamp, guard.expiry_limit)?;
