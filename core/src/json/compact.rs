@@ -1,14 +1,15 @@
 //! Turns JSON text into the stored form in one pass, without a tree.
 //!
-//! Most tokens are stored as they came, so the scan only checks them and drops white space. [`parse`]
-//! rewrites the other scalars one by one. It also decides every text that the scan does not accept,
-//! so all errors are its own.
+//! Most tokens are stored as they came, so the scan only checks them. It drops white space, and
+//! rewrites some numbers and escapes. [`parse`] decides every text that the scan does not accept, so
+//! all errors are its own.
 
 use std::borrow::Cow;
 
 use smallvec::SmallVec;
 
 use super::read::{ParseError, has_repeats, parse};
+use super::write::{put_characters, put_float};
 use super::{DEPTH_MAX, Excess, TEXT_BYTES_MAX, VALUES_MAX};
 
 /// A decimal with this many digits is the shortest text of its float.
@@ -112,7 +113,7 @@ impl<'t> Scan<'t> {
     fn value(&mut self, depth: usize) -> Option<()> {
         self.values += 1;
         match self.peek().filter(|_| self.values <= VALUES_MAX)? {
-            b'"' => self.string().map(drop),
+            b'"' => self.string(),
             b'[' if depth < DEPTH_MAX => self.array(depth + 1),
             b'{' if depth < DEPTH_MAX => self.object(depth + 1),
             b't' => self.word(b"true"),
@@ -130,8 +131,7 @@ impl<'t> Scan<'t> {
     fn object(&mut self, depth: usize) -> Option<()> {
         let first = self.names.len();
         self.items(b'}', |scan| {
-            scan.peek().filter(|byte| *byte == b'"')?;
-            let name = scan.string()?;
+            let name = scan.name()?;
             scan.names.push(name);
             scan.take(b':').then_some(())?;
             scan.value(depth)
@@ -162,51 +162,110 @@ impl<'t> Scan<'t> {
         is_next.then(|| self.at += word.len())
     }
 
-    /// Returns the string's stored form.
+    /// Passes a member's name, and returns its stored form.
     #[inline(always)]
-    fn string(&mut self) -> Option<Cow<'t, [u8]>> {
-        let (start, mut is_stored_form) = (self.at, true);
+    fn name(&mut self) -> Option<Cow<'t, [u8]>> {
+        self.peek().filter(|byte| *byte == b'"')?;
+        let (start, stored_start) = (self.at, self.out.len() + self.at - self.copied);
+        self.string()?;
+        Some(match self.copied <= start {
+            true => self.text[start..self.at].into(),
+            false => [&self.out[stored_start..], &self.text[self.copied..self.at]]
+                .concat()
+                .into(),
+        })
+    }
+
+    #[inline(always)]
+    fn string(&mut self) -> Option<()> {
         self.at += 1;
         loop {
-            self.at += plain_bytes(self.text.get(self.at..)?);
+            self.at += plain_bytes(&self.text[self.at..]);
             match self.text[self.at..] {
                 [b'"', ..] => break,
-                [b'\\', escaped, ..] => is_stored_form &= b"\"\\bfnrt".contains(&escaped),
-                _ => return None,
+                [b'\\', b'"' | b'\\' | b'b' | b'f' | b'n' | b'r' | b't', ..] => self.at += 2,
+                _ => self.rewrite_escape()?,
             }
-            self.at += 2;
         }
         self.at += 1;
-        match is_stored_form {
-            true => Some(self.text[start..self.at].into()),
-            false => self.rewrite(start).map(Cow::Owned),
-        }
+        Some(())
+    }
+
+    #[inline(never)]
+    fn rewrite_escape(&mut self) -> Option<()> {
+        let start = self.at;
+        let character = if self.word(br"\/").is_some() {
+            '/'
+        } else {
+            let units = std::iter::from_fn(|| self.code_unit());
+            char::decode_utf16(units).next()?.ok()?
+        };
+        self.drop_from(start);
+        put_characters(&mut self.out, character.encode_utf8(&mut [0; 4]));
+        Some(())
+    }
+
+    /// Passes `\u` and four hexadecimal digits.
+    fn code_unit(&mut self) -> Option<u16> {
+        self.word(br"\u")?;
+        let digits: &[u8; 4] = self.text[self.at..].first_chunk()?;
+        self.at += digits.len();
+        digits.iter().try_fold(0, |unit, digit| {
+            Some(unit << 4 | char::from(*digit).to_digit(16)? as u16)
+        })
     }
 
     fn number(&mut self) -> Option<()> {
         let start = self.at;
         self.at += usize::from(self.text[start] == b'-');
-        let whole = self.skip(|byte| byte.is_ascii_digit());
-        let is_stored_form = matches!(whole, [b'0'] | [b'1'..=b'9', ..])
-            && if self.word(b".").is_some() {
-                is_shortest_float(whole, self.skip(|byte| byte.is_ascii_digit()))
-            } else {
-                whole.len() <= INTEGER_DIGITS_MAX && self.text[start..self.at] != *b"-0"
-            };
-        let rest = self.skip(|byte| matches!(byte, b'0'..=b'9' | b'.' | b'e' | b'E' | b'+' | b'-'));
-        if !is_stored_form || !rest.is_empty() {
-            self.rewrite(start)?;
+        let whole = self
+            .digits()
+            .filter(|digits| matches!(digits, [_] | [b'1'..=b'9', ..]))?;
+        let fraction = match self.word(b".") {
+            Some(()) => Some(self.digits()?),
+            None => None,
+        };
+        if self.word(b"e").or_else(|| self.word(b"E")).is_some() {
+            self.word(b"-").or_else(|| self.word(b"+"));
+            self.digits()?;
+            return self.rewrite_float(start);
         }
+        match fraction {
+            Some(fraction) if is_shortest_float(whole, fraction) => Some(()),
+            Some(_) => self.rewrite_float(start),
+            None if whole.len() <= INTEGER_DIGITS_MAX && self.text[start..self.at] != *b"-0" => {
+                Some(())
+            }
+            None => self.rewrite_integer(start),
+        }
+    }
+
+    /// Passes one digit or more.
+    #[inline(always)]
+    fn digits(&mut self) -> Option<&'t [u8]> {
+        Some(self.skip(|byte| byte.is_ascii_digit())).filter(|digits| !digits.is_empty())
+    }
+
+    /// Replaces the float from `start` to `at` by its stored form.
+    #[inline(never)]
+    fn rewrite_float(&mut self, start: usize) -> Option<()> {
+        let number = str::from_utf8(&self.text[start..self.at])
+            .ok()?
+            .parse()
+            .ok();
+        let number = number.filter(|number: &f64| number.is_finite())?;
+        self.drop_from(start);
+        put_float(&mut self.out, number);
         Some(())
     }
 
-    /// Replaces the scalar from `start` to `at` by its stored form, and returns that.
-    #[inline(never)]
-    fn rewrite(&mut self, start: usize) -> Option<Vec<u8>> {
+    /// The same for an integer, which may become a float.
+    #[cold]
+    fn rewrite_integer(&mut self, start: usize) -> Option<()> {
         let stored = parse(&self.text[start..self.at]).ok()?.to_text();
         self.drop_from(start);
         self.out.extend_from_slice(&stored);
-        Some(stored)
+        Some(())
     }
 }
 

@@ -102,8 +102,7 @@ const PIECES: &str =
 const NUMBERS: &str =
     r"-?(0|[0-9]{1,3}|[0-9]{13,21})(\.0{0,7}([0-9]{0,2}|[0-9]{9,17}))?([eE][+-]?[0-9]{0,3})?";
 
-const STRINGS: &str =
-    r#""([a-z é\x7f]{1,9}|\\["\\/bfnrtx]|\\u00[0-9a-f]{2}|\\ud83d(\\ude00)?|\x1f){0,4}"?"#;
+const STRINGS: &str = r#""([a-z é\x7f]{1,9}|\\["\\/bfnrtx]|\\u00[0-9a-f]{2}|\\ud83d(\\ude00|\\u0041)?|\\uDE0|\x1f){0,4}"?"#;
 
 proptest! {
     #![proptest_config(Config { rng_seed: RngSeed::Fixed(1), cases: 2000, ..Config::default() })]
@@ -114,6 +113,7 @@ proptest! {
             stored(text);
             stored(&format!("[{text}]"));
             stored(&format!(r#"{{"a":{text}}}"#));
+            stored(&format!(r#"{{ {text}:1,"\u0062":2,{text}:3}}"#));
         }
         stored(&format!("{{{pieces}1}}"));
     }

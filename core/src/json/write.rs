@@ -132,7 +132,7 @@ fn put_integer(text: &mut Vec<u8>, number: impl itoa::Integer) {
 
 /// The shortest digits that read back as `number`. There is always a point or an exponent, so that
 /// it stays a float.
-fn put_float(text: &mut Vec<u8>, number: f64) {
+pub(super) fn put_float(text: &mut Vec<u8>, number: f64) {
     let written = if number != 0.0 && !(1e-5..1e16).contains(&number.abs()) {
         write!(text, "{number:e}")
     } else if number.fract() == 0.0 {
@@ -143,9 +143,14 @@ fn put_float(text: &mut Vec<u8>, number: f64) {
     written.expect("a vector takes any bytes");
 }
 
-/// Escapes only what JSON requires.
 fn put_string(text: &mut Vec<u8>, string: &str) {
     text.push(b'"');
+    put_characters(text, string);
+    text.push(b'"');
+}
+
+/// Escapes only what JSON requires.
+pub(super) fn put_characters(text: &mut Vec<u8>, string: &str) {
     let mut rest = string.as_bytes();
     let needs_escape = |byte: &u8| matches!(byte, ..0x20 | b'"' | b'\\');
     while let Some(at) = rest.iter().position(needs_escape) {
@@ -163,5 +168,4 @@ fn put_string(text: &mut Vec<u8>, string: &str) {
         rest = &rest[at + 1..];
     }
     text.extend_from_slice(rest);
-    text.push(b'"');
 }
