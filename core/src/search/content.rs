@@ -137,10 +137,21 @@ impl<'a> Content<'a> {
 }
 
 impl Selected<'_> {
-    /// Whether the JSON values hold more than `max` elements and bytes. It stops counting there.
+    /// Its elements and bytes.
+    pub(super) fn size(&self) -> usize {
+        self.size_beyond(usize::MAX)
+    }
+
     fn exceeds(&self, max: usize) -> bool {
-        let Selected::Json(values) = self else {
-            return false;
+        self.size_beyond(max) > max
+    }
+
+    /// Stops counting once it has passed `max`.
+    fn size_beyond(&self, max: usize) -> usize {
+        let values = match self {
+            Selected::Raw(value) => return value.len(),
+            Selected::Json(values) => values,
+            Selected::Missing | Selected::TooCostly => return 0,
         };
         let size = |value: &Value| match value {
             Value::String(text) => 1 + text.len(),
@@ -148,13 +159,13 @@ impl Selected<'_> {
             _ => 1,
         };
         let mut total = 0;
-        values
-            .iter()
-            .flat_map(|value| elements(value))
-            .any(|value| {
-                total += size(value);
-                total > max
-            })
+        for value in values.iter().flat_map(|value| elements(value)) {
+            total += size(value);
+            if total > max {
+                break;
+            }
+        }
+        total
     }
 
     /// The JSON values, with each array replaced by its elements, and without nulls.

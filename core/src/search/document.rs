@@ -36,15 +36,33 @@ pub(super) struct Document {
 #[derive(Debug)]
 pub(super) struct Unfit(pub(super) String);
 
+/// What was read of a document, whether or not it fits.
+#[derive(Default)]
+pub(super) struct Effort {
+    pub(super) evaluator: Evaluator,
+    /// The size of the values that are split into terms.
+    pub(super) split_bytes: usize,
+    /// The size of the other values.
+    pub(super) copied_bytes: usize,
+    pub(super) terms: usize,
+}
+
 impl Document {
     pub(super) fn read(
         content: &Content<'_>,
         schema: &Schema,
+        effort: &mut Effort,
     ) -> Result<Result<Self, Unfit>, Failure> {
-        let (mut document, mut evaluator) = (Document::default(), Evaluator::default());
+        let mut document = Document::default();
         for (number, field) in schema.fields.iter().enumerate() {
-            let selected = content.select_with(field, &mut evaluator)?;
-            if let Err(unfit) = document.add(schema, number, &selected) {
+            let selected = content.select_with(field, &mut effort.evaluator)?;
+            match field.is_indexed && !matches!(field.kind, FieldKind::Vector(_)) {
+                true => effort.split_bytes += selected.size(),
+                false => effort.copied_bytes += selected.size(),
+            }
+            let added = document.add(schema, number, &selected);
+            effort.terms = document.terms.len();
+            if let Err(unfit) = added {
                 return Ok(Err(unfit));
             }
             if document.terms.len() + document.vectors.len() > POSTINGS_MAX {

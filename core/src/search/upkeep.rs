@@ -5,7 +5,7 @@
 
 use super::catalog::{Catalog, Definition, Status};
 use super::content::Content;
-use super::document::Document;
+use super::document::{Document, Effort};
 use super::index::{IDS, Index};
 use crate::keyspace::{Failure, Txn, View};
 
@@ -17,8 +17,12 @@ const DOCUMENT_WORK: usize = 32;
 const POSTING_WORK: usize = 16;
 /// This many bytes of a scanned record, or of a stored vector, count as a unit.
 const BYTES_PER_WORK: usize = 256;
-/// The same for a JSON document or a text, which are parsed.
+/// The same for a JSON document, which is parsed.
 const PARSED_BYTES_PER_WORK: usize = 32;
+/// The same for values that are split into terms. Each distinct term is one more unit.
+const SPLIT_BYTES_PER_WORK: usize = 4;
+/// This many values that a path visits count as a unit.
+const VISITS_PER_WORK: usize = 8;
 
 /// A step of a fill or of a deletion ends after this much work. Other writes wait for one step.
 const STEP_WORK: usize = 40_000;
@@ -98,18 +102,15 @@ fn reconcile_key(
         if let Content::Json(text, _) = &content {
             work += text.len() / PARSED_BYTES_PER_WORK;
         }
-        match Document::read(&content, schema)? {
+        let mut effort = Effort::default();
+        match Document::read(&content, schema, &mut effort)? {
             Ok(read) => document = Some(read),
             Err(unfit) => index.count_failure(key, unfit),
         }
-    }
-    if let Some(document) = &document {
-        let vector_bytes: usize = document
-            .vectors
-            .iter()
-            .map(|(_, vector)| vector.len())
-            .sum();
-        work += document.length as usize + vector_bytes / BYTES_PER_WORK;
+        work += effort.terms
+            + effort.split_bytes / SPLIT_BYTES_PER_WORK
+            + effort.copied_bytes / BYTES_PER_WORK
+            + effort.evaluator.spent() / VISITS_PER_WORK;
     }
     Ok(work + POSTING_WORK * index.update(schema, key, document.as_ref())?)
 }

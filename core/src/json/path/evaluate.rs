@@ -20,6 +20,11 @@ pub(crate) struct Evaluator {
 }
 
 impl Evaluator {
+    /// The visits so far.
+    pub(crate) fn spent(&self) -> usize {
+        self.work
+    }
+
     /// Counts work that is proportional to a text, such as parsing a document.
     pub(crate) fn spend_on_text(&mut self, bytes: usize) -> Result<(), PathError> {
         self.spend(1 + bytes / BYTES_PER_VISIT)

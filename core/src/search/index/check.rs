@@ -9,7 +9,7 @@ use crate::keyspace::collection::{Tree, padded};
 use crate::keyspace::{Failure, View};
 use crate::search::arguments::shown;
 use crate::search::content::Content;
-use crate::search::document::Document;
+use crate::search::document::{Document, Effort};
 use crate::search::error::{SearchError, refusal};
 use crate::search::schema::{FieldKind, Schema};
 
@@ -41,7 +41,7 @@ impl Index<'_> {
             })?;
             for key in keys {
                 if let Some(content) = Content::open(&view, &key, schema.kind)?
-                    && let Ok(document) = Document::read(&content, schema)?
+                    && let Ok(document) = Document::read(&content, schema, &mut Effort::default())?
                     && !self.has_document(schema, &key, &document, &mut totals)?
                 {
                     return refusal(format!(

@@ -139,6 +139,28 @@ fn a_phrase_keeps_the_time_limit_within_one_document() {
 }
 
 #[test]
+fn reading_a_document_counts_as_work_even_if_no_posting_changes() {
+    let (text, stop_words) = (long_text(0), "the,".repeat(1000));
+    for fields in [
+        format!("x {text}"),
+        format!("t {text}"),
+        format!("x {stop_words}"),
+        format!("x {text} n invalid"),
+    ] {
+        let mut client = client();
+        client.ok(&format!("{CREATE} n NUMERIC"));
+        client.ok(&format!("HSET d:1 {fields}"));
+        let args: [&[u8]; 4] = [b"HINCRBY", b"d:1", b"other", b"1"];
+        let has_room = client.transact(|txn| {
+            txn.limit_indexing(800);
+            run_write(lookup(&args).unwrap(), &Call::new(&args, 0), txn).unwrap();
+            txn.has_indexing_room()
+        });
+        assert!(!has_room, "{fields:.10}");
+    }
+}
+
+#[test]
 fn a_wildcard_keeps_the_time_limit_within_one_tag() {
     let mut client = client();
     client.ok(CREATE);
