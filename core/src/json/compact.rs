@@ -18,6 +18,9 @@ const FLOAT_DIGITS_MAX: usize = 15;
 /// An integer with this many digits fits in 64 bits.
 const INTEGER_DIGITS_MAX: usize = 18;
 
+/// The standard library and [`parse`] read some floats of hundreds of digits differently.
+const FLOAT_BYTES_MAX: usize = 64;
+
 /// Equal to [`parse`] and [`Value::to_text`](super::Value::to_text).
 pub(crate) fn compact(text: &[u8]) -> Result<Cow<'_, [u8]>, ParseError> {
     let compact = match scan(text) {
@@ -236,7 +239,7 @@ impl<'t> Scan<'t> {
             None if whole.len() <= INTEGER_DIGITS_MAX && self.text[start..self.at] != *b"-0" => {
                 Some(())
             }
-            None => self.rewrite_integer(start),
+            None => self.rewrite_number(start),
         }
     }
 
@@ -249,6 +252,9 @@ impl<'t> Scan<'t> {
     /// Replaces the float from `start` to `at` by its stored form.
     #[inline(never)]
     fn rewrite_float(&mut self, start: usize) -> Option<()> {
+        if self.at - start > FLOAT_BYTES_MAX {
+            return self.rewrite_number(start);
+        }
         let number = str::from_utf8(&self.text[start..self.at])
             .ok()?
             .parse()
@@ -259,9 +265,9 @@ impl<'t> Scan<'t> {
         Some(())
     }
 
-    /// The same for an integer, which may become a float.
+    /// The same for any number, but slower.
     #[cold]
-    fn rewrite_integer(&mut self, start: usize) -> Option<()> {
+    fn rewrite_number(&mut self, start: usize) -> Option<()> {
         let stored = parse(&self.text[start..self.at]).ok()?.to_text();
         self.drop_from(start);
         self.out.extend_from_slice(&stored);

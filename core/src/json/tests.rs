@@ -94,6 +94,12 @@ fn compact_text_is_not_copied_and_white_space_needs_no_tree() {
     assert_eq!(scan(spaced).unwrap(), r#"{"a":[100.0,"é"]}"#.as_bytes());
 }
 
+#[test]
+fn a_very_long_float_is_stored_as_it_is_parsed() {
+    assert_eq!(stored(&format!("0.{}1e700001", "0".repeat(700_000))), "1.0");
+    stored(&format!("9007199254740993{}e-800", "0".repeat(800)));
+}
+
 /// Pieces of texts, which are joined at random. Most such texts are invalid.
 const PIECES: &str =
     r#"([\[\]{},: \n\x01"\\-]|"[ab]":|"\\u0061":|null|tru|true|0|12|\.5|e|"[a-z]{0,9}"){0,8}"#;
