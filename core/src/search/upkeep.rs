@@ -15,7 +15,7 @@ const RECORD_WORK: usize = 2;
 const DOCUMENT_WORK: usize = 32;
 /// The work of writing one posting.
 const POSTING_WORK: usize = 16;
-/// This many bytes of a scanned record, or of a stored vector, count as a unit.
+/// This many bytes of a scanned record, or bytes or elements of a vector, count as a unit.
 const BYTES_PER_WORK: usize = 256;
 /// The same for a JSON document, which is parsed.
 const PARSED_BYTES_PER_WORK: usize = 32;
