@@ -7,6 +7,7 @@ use kvd_core::command::data::search;
 use kvd_core::command::replicated::eval::is_interpreted;
 use kvd_core::command::{self, Call, Flags, REPLY_BYTES_MAX, Spec, slots};
 use kvd_core::keyspace::{Failure, Step, Txn};
+use kvd_core::level::DOCUMENTS_LEVEL;
 use kvd_core::resp::Reply;
 use kvd_core::shards::{self, wire::Wire as _};
 use kvd_core::storage;
@@ -135,6 +136,10 @@ pub(super) fn run_group(
     asked: &mut bool,
     mut interceptor: Option<Interceptor<'_>>,
 ) -> Result<Vec<Reply>, GroupError> {
+    // An older member stops here too.
+    if group.is_divisible() && txn.level() < DOCUMENTS_LEVEL {
+        return Err(Malformed("command batch: unknown flag").into());
+    }
     txn.select(group.db);
     let mut watched = Vec::new();
     group.preconditions(|key, token| watched.push((key.to_vec(), token)))?;
