@@ -305,10 +305,20 @@ fn an_outage_leaves_a_gap_only_beyond_the_backlog() {
         let first = leader(&nodes);
         let before = archived(&nodes[first]);
         toggle_outage(&archive);
-        fill(&nodes[first], megabytes);
-        let end = nodes[first].info_number("raft_applied_index");
+        // Only growth beyond --max-log-bytes causes a purge, which covers what was applied before.
+        for _ in 0..megabytes / 2 {
+            let start = nodes[first].info_number("raft_applied_index");
+            let reached = |field| nodes.iter().all(|node| node.info_number(field) >= start);
+            until("every member has caught up", || {
+                reached("raft_applied_index")
+            });
+            fill(&nodes[first], 2);
+            until("every member has tried to purge", || {
+                reached("raft_snapshot_index")
+            });
+        }
         until(
-            "every member reports the outage, and has tried to purge",
+            "every member reports the outage, and has purged only beyond the backlog",
             || {
                 nodes.iter().all(|node| {
                     node.info("archive_last_status").unwrap() == "err"
@@ -318,7 +328,6 @@ fn an_outage_leaves_a_gap_only_beyond_the_backlog() {
                             .parse::<f64>()
                             .unwrap()
                             > 2.0
-                        && node.info_number("raft_snapshot_index") >= end
                         && (node.info_number("raft_purged_index") > before) == (gaps > 0)
                 })
             },
