@@ -15,3 +15,4 @@ mod preload;
 mod release;
 mod repository;
 mod shards;
+mod slow;

@@ -1,0 +1,3 @@
+//! Outside calls that are slow or hang: on the leader, on a follower and on all members.
+
+pub(crate) mod delays;
