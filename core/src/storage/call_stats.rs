@@ -7,6 +7,8 @@ use std::cell::Cell;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;
 
+use super::running_calls::{RunningCall, RunningCalls};
+
 /// Each thread times the first of every this many reads of one kind.
 pub const READS_PER_SAMPLE: u64 = 64;
 
@@ -76,6 +78,7 @@ pub struct Costs {
     shards: [Shard; SHARDS],
     times: [Times; Call::ALL.len()],
     changes: AtomicU64,
+    running: RunningCalls,
 }
 
 /// One shard of call counters, with a counter per kind.
@@ -109,13 +112,28 @@ impl Costs {
             shards: Default::default(),
             times: Default::default(),
             changes: AtomicU64::new(0),
+            running: RunningCalls::new(),
         }
     }
 
     /// Makes a call and counts it.
     #[inline]
     pub fn count<T>(&self, call: Call, make: impl FnOnce() -> T) -> T {
-        let before = self.shards[shard()].0[call as usize].fetch_add(1, Relaxed);
+        self.track(call, |_| make())
+    }
+
+    /// The calls that are inside the engine. Each has a number that changes with its progress.
+    #[doc(hidden)]
+    pub fn running(&self) -> Vec<(Call, u64)> {
+        self.running.list().collect()
+    }
+
+    /// As [`Self::count`], for a call with callbacks.
+    #[inline]
+    pub(super) fn track<T>(&self, call: Call, make: impl FnOnce(&RunningCall<'_>) -> T) -> T {
+        let shard = shard();
+        let make = || make(&self.running.begin(call, shard));
+        let before = self.shards[shard].0[call as usize].fetch_add(1, Relaxed);
         if !before.is_multiple_of(call.per_sample()) {
             return make();
         }

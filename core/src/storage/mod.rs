@@ -15,6 +15,7 @@ mod memory;
 mod memtable;
 mod memtable_points;
 mod plugin;
+mod running_calls;
 mod runs;
 mod scans;
 mod snapshot;

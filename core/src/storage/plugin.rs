@@ -99,12 +99,17 @@ impl Calls {
 
 impl Read for PluginEngine {
     fn get(&self, key: &[u8], out: &mut dyn FnMut(&[u8])) -> Result<bool> {
-        self.costs.count(Call::Get, || self.engine.get(key, out))
+        self.costs.track(Call::Get, |call| {
+            self.engine
+                .get(key, &mut |value| call.outside(|| out(value)))
+        })
     }
 
     fn scan(&self, range: Range<'_>, out: &mut dyn FnMut(&[u8], &[u8]) -> Flow) -> Result<()> {
-        self.costs
-            .count(Call::Scan, || self.engine.scan(range, out))
+        self.costs.track(Call::Scan, |call| {
+            self.engine
+                .scan(range, &mut |key, value| call.outside(|| out(key, value)))
+        })
     }
 }
 
@@ -222,11 +227,16 @@ struct PluginView {
 
 impl Read for PluginView {
     fn get(&self, key: &[u8], out: &mut dyn FnMut(&[u8])) -> Result<bool> {
-        self.costs.count(Call::Get, || self.view.get(key, out))
+        self.costs.track(Call::Get, |call| {
+            self.view.get(key, &mut |value| call.outside(|| out(value)))
+        })
     }
 
     fn scan(&self, range: Range<'_>, out: &mut dyn FnMut(&[u8], &[u8]) -> Flow) -> Result<()> {
-        self.costs.count(Call::Scan, || self.view.scan(range, out))
+        self.costs.track(Call::Scan, |call| {
+            self.view
+                .scan(range, &mut |key, value| call.outside(|| out(key, value)))
+        })
     }
 }
 
