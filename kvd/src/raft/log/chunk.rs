@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 use std::fs::{self, File, OpenOptions};
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use codeq::Encode as _;
 use raft_log::chunked_wal::Config;
@@ -46,10 +46,15 @@ pub(super) struct Cache {
 pub(super) struct Chunk {
     pub(super) start: u64,
     pub(super) end: u64,
-    pub(super) file: Arc<File>,
-    pub(super) path: PathBuf,
+    pub(super) file: Arc<ChunkFile>,
     /// The last entry of the log when the chunk was closed.
     pub(super) last: Option<LogId>,
+}
+
+/// A chunk's file. The flush of its first records creates it.
+pub(super) struct ChunkFile {
+    pub(super) path: PathBuf,
+    handle: OnceLock<Arc<File>>,
 }
 
 impl Cache {
@@ -92,22 +97,35 @@ impl Cache {
 }
 
 impl Chunk {
-    pub(super) fn create(dir: &Path, start: u64) -> io::Result<Self> {
-        let path = dir.join(Config::chunk_file_name(ChunkId(start)));
+    /// An empty chunk, whose file does not exist yet.
+    pub(super) fn new(dir: &Path, start: u64) -> Self {
+        let file = ChunkFile {
+            path: dir.join(Config::chunk_file_name(ChunkId(start))),
+            handle: OnceLock::new(),
+        };
+        Chunk {
+            start,
+            end: start,
+            file: Arc::new(file),
+            last: None,
+        }
+    }
+}
+
+impl ChunkFile {
+    pub(super) fn create(&self, dir: &Path) -> io::Result<()> {
         let file = OpenOptions::new()
             .read(true)
             .write(true)
             .create_new(true)
-            .open(&path)?;
+            .open(&self.path)?;
+        self.handle.get_or_init(|| Arc::new(file));
         // The file's name must be durable before any record in it can be.
-        sync_dir(dir)?;
-        Ok(Chunk {
-            start,
-            end: start,
-            file: Arc::new(file),
-            path,
-            last: None,
-        })
+        sync_dir(dir)
+    }
+
+    pub(super) fn handle(&self) -> &Arc<File> {
+        self.handle.get().expect("a file is created before its use")
     }
 }
 
@@ -173,8 +191,10 @@ impl Opened {
             Ok(Chunk {
                 start: span.start,
                 end: span.start + span.valid,
-                file: Arc::new(file),
-                path: span.path,
+                file: Arc::new(ChunkFile {
+                    path: span.path,
+                    handle: Arc::new(file).into(),
+                }),
                 last: span.last,
             })
         });

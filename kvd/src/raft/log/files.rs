@@ -1,48 +1,36 @@
 //! A journal in files, in the format of the `raft-log` crate (docs/internals/log-format.md).
 //!
-//! Records are buffered until a flush, which writes them on the caller's thread. The sync runs
-//! there or on a dedicated thread. The crate's own writer is not used, since its two thread
-//! wake-ups cost more than half a sync.
+//! Records are buffered until a flush, which writes and syncs them on the caller's thread or on a
+//! dedicated one. The crate's own writer is not used, since its two thread wake-ups cost more than
+//! half a sync.
 
 use std::collections::VecDeque;
-use std::fs::File;
 use std::io;
 use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, mpsc};
+use std::sync::{Arc, mpsc};
 use std::thread::JoinHandle;
 
 use codeq::{Decode as _, Encode as _};
-use kvd_core::crash_point;
 use raft_log::RaftWalTypes;
 use raft_log::chunked_wal::{ChunkedWal, Config, WalLock};
 
 use super::chunk::{
-    Action, Cache, Chunk, Opened, Record, Slot, check_append, check_commit, check_truncate,
-    check_vote, checkpoint_of, damaged, purge, refused,
+    Action, Cache, Chunk, ChunkFile, Opened, Record, Slot, check_append, check_commit,
+    check_truncate, check_vote, checkpoint_of, damaged, purge, refused,
 };
 use super::journal::{Flushed, Journal, JournalState, SyncJob, Visit};
-use super::preallocation::Preallocation;
 use super::record::{Body, Id, LogTypes, StoredVote};
 use super::removal::{PurgedFile, Remover};
+use super::writer::{Rotation, Writer};
 use crate::raft::types::{LogId, Vote};
 
 /// Only whole chunks can be removed, so they are small relative to the log's size limit. Each costs
 /// a file descriptor.
 pub(super) const CHUNK_BYTES: u64 = 16 << 20;
 
-/// Longer records are never synced on Raft's thread, where that would delay heartbeats.
-const SYNCED_HERE_MAX: usize = 8 << 20;
-
-/// The size limit of a chunk whose rotation was deferred to avoid such a sync.
-const CHUNK_BYTES_MAX: u64 = 8 * CHUNK_BYTES;
-
 /// A chunk with this many purged bytes is closed early, so that its space can be returned.
 const PURGED_BYTES_MAX: u64 = 2 << 20;
-
-/// The buffer capacity that is kept between flushes.
-const PENDING_BYTES_KEPT: usize = 1 << 20;
 
 /// A journal in files.
 pub struct FileJournal {
@@ -54,45 +42,19 @@ pub struct FileJournal {
     /// Closed chunks, oldest first.
     closed: VecDeque<Chunk>,
     open: Chunk,
-    /// The zeros after the open chunk's records.
-    preallocation: Preallocation,
-    /// Buffered records that are not yet written to the open chunk's file.
+    /// The chunks that were closed since the last flush began.
+    rotations: Vec<Rotation>,
+    /// The open chunk's records since then.
     pending: Vec<u8>,
-    /// `pending` holds a long record.
-    has_long: bool,
-    /// The size of the last write to the file, if it held a long record.
-    flushed_long: u64,
     /// Chunks to delete once their purge record is durable.
-    removable: Vec<PurgedFile>,
-    disk: Arc<Disk>,
+    removable: Vec<Arc<ChunkFile>>,
     flusher: Flusher,
+    writer: Arc<Writer>,
     remover: Remover,
     _lock: WalLock,
 }
 
-/// The disk's sync state: after one failed sync no other may report success.
-#[derive(Default)]
-struct Disk {
-    failed: Mutex<bool>,
-    /// A flush is in progress.
-    busy: AtomicBool,
-}
-
-impl Disk {
-    /// Syncs `file`. One at a time: the operating system reports a failure to one caller only,
-    /// which may not be the one whose records are lost.
-    fn sync(&self, file: &File) -> io::Result<()> {
-        let mut failed = self.failed.lock().expect("no panic while held");
-        if *failed {
-            return Err(io::Error::other("an earlier sync failed"));
-        }
-        let synced = file.sync_data();
-        *failed = synced.is_err();
-        synced
-    }
-}
-
-/// The thread that syncs.
+/// The thread that writes and syncs.
 struct Flusher {
     jobs: Option<mpsc::Sender<(SyncJob, Flushed)>>,
     thread: Option<JoinHandle<()>>,
@@ -159,10 +121,12 @@ impl FileJournal {
             Some(open) => (open, false),
             None => {
                 let start = closed.back().map_or(0, |chunk| chunk.end);
-                (Chunk::create(dir, start)?, true)
+                let open = Chunk::new(dir, start);
+                open.file.create(dir)?;
+                (open, true)
             }
         };
-        let preallocation = Preallocation::new(open.file.metadata()?.len());
+        let writer = Arc::new(Writer::new(dir.to_owned(), &open)?);
         let mut journal = FileJournal {
             dir: dir.to_owned(),
             state,
@@ -170,12 +134,10 @@ impl FileJournal {
             cache: Cache::default(),
             closed,
             open,
-            preallocation,
+            rotations: Vec::new(),
             pending: Vec::new(),
-            has_long: false,
-            flushed_long: 0,
             removable: Vec::new(),
-            disk: Arc::default(),
+            writer,
             flusher: Flusher::start()?,
             remover: Remover::start()?,
             _lock: lock,
@@ -184,7 +146,7 @@ impl FileJournal {
             journal.checkpoint()?;
         } else {
             // The data just read may be only in the page cache, and is about to be applied.
-            journal.disk.sync(&journal.open.file)?;
+            journal.open.file.handle().sync_data()?;
         }
         journal.retire();
         Ok(journal)
@@ -202,7 +164,6 @@ impl FileJournal {
             }
         };
         self.open.end += len as u64;
-        self.has_long |= len > SYNCED_HERE_MAX;
         Ok((at, len as u32))
     }
 
@@ -222,65 +183,33 @@ impl FileJournal {
         if bytes < bytes_min {
             return Ok(());
         }
-        // A long sync is left to a flush, and closing the chunk to a later record.
-        let under_way = self.flushed_long > 0 && self.disk.busy.load(Ordering::Relaxed);
-        if self.has_long || under_way && bytes < CHUNK_BYTES_MAX + self.flushed_long {
-            return Ok(());
-        }
-        if !self.pending.is_empty() {
-            // Sync first: if a flush in progress were torn, later records would make that look like
-            // corruption.
-            self.disk.sync(&self.open.file)?;
-        }
-        // A chunk after an incomplete one would look like corruption.
-        self.write()?;
-        self.preallocation
-            .cut(&self.open.file, self.open.end - self.open.start)?;
-        self.disk.sync(&self.open.file)?;
-        let next = Chunk::create(&self.dir, self.open.end)?;
+        let next = Chunk::new(&self.dir, self.open.end);
+        self.rotations.push(Rotation {
+            records: std::mem::take(&mut self.pending),
+            next: next.file.clone(),
+        });
         let mut full = std::mem::replace(&mut self.open, next);
-        self.preallocation.restart();
         full.last = self.state.last;
         self.closed.push_back(full);
-        self.checkpoint()?;
         self.retire();
-        crash_point!("log_chunk_closed");
-        Ok(())
+        self.checkpoint()
     }
 
-    /// Writes the buffered records to the file, without a sync.
-    fn write(&mut self) -> io::Result<()> {
-        if self.pending.is_empty() {
-            return Ok(());
-        }
-        let at = self.written() - self.open.start;
-        self.preallocation
-            .write(&self.open.file, &self.pending, at)?;
-        self.flushed_long = match std::mem::take(&mut self.has_long) {
-            true => self.pending.len() as u64,
-            false => 0,
-        };
-        self.pending.clear();
-        self.pending.shrink_to(PENDING_BYTES_KEPT);
-        Ok(())
-    }
-
-    /// The log offset up to which records have been written to the files.
-    fn written(&self) -> u64 {
-        self.open.end - self.pending.len() as u64
-    }
-
+    /// Takes the buffered records, for a job that makes them durable.
     fn sync_job(&mut self) -> SyncJob {
-        let (disk, file) = (self.disk.clone(), self.open.file.clone());
+        let writer = self.writer.clone();
+        let rotations = std::mem::take(&mut self.rotations);
+        let records = std::mem::replace(&mut self.pending, writer.buffer());
         let removable = std::mem::take(&mut self.removable);
         let removals = self.remover.removals().clone();
-        disk.busy.store(true, Ordering::Relaxed);
         Box::new(move || {
-            let synced = disk.sync(&file);
-            disk.busy.store(false, Ordering::Relaxed);
-            synced?;
+            writer.flush(rotations, records)?;
             if !removable.is_empty() {
-                removals.add(removable);
+                let purged = removable.into_iter().map(|file| PurgedFile {
+                    path: file.path.clone(),
+                    file: file.handle().clone(),
+                });
+                removals.add(purged.collect());
             }
             Ok(())
         })
@@ -292,10 +221,7 @@ impl FileJournal {
         while purged.is_some()
             && let Some(chunk) = self.closed.pop_front_if(|chunk| chunk.last <= purged)
         {
-            self.removable.push(PurgedFile {
-                path: chunk.path,
-                file: chunk.file,
-            });
+            self.removable.push(chunk.file);
         }
     }
 
@@ -313,6 +239,7 @@ impl FileJournal {
         let mut bytes = vec![0; slot.len as usize];
         chunk
             .file
+            .handle()
             .read_exact_at(&mut bytes, slot.at - chunk.start)?;
         match Record::decode(&bytes[..])? {
             Record::Action(Action::Append(id, body)) if id.0 == slot.id => Ok(body),
@@ -324,26 +251,16 @@ impl FileJournal {
     }
 }
 
-impl Drop for FileJournal {
-    fn drop(&mut self) {
-        let end = self.written() - self.open.start;
-        // A reader finds the end of the file either way.
-        drop(self.preallocation.cut(&self.open.file, end));
-    }
-}
-
 impl Journal for FileJournal {
     fn append(&mut self, id: LogId, body: Body) -> io::Result<()> {
         check_append(&self.state, id).map_err(refused)?;
-        // If every record is long, none rotates the chunk after itself, so do it here.
-        self.rotate()?;
         let record = Record::Action(Action::Append(Id(id), body));
         let (at, len) = self.put(&record)?;
         let Record::Action(Action::Append(_, body)) = record else {
             unreachable!("made above")
         };
         self.state.last = Some(id);
-        let written = self.written();
+        let written = self.writer.written();
         self.cache.push(
             &mut self.entries,
             Slot {
@@ -409,16 +326,14 @@ impl Journal for FileJournal {
     }
 
     fn flush(&mut self, done: Flushed) -> io::Result<()> {
-        self.write()?;
         let job = self.sync_job();
         self.flusher.submit(job, done)
     }
 
     fn write_out(&mut self, bytes_max: usize) -> io::Result<Option<SyncJob>> {
-        if self.pending.len() > bytes_max {
+        if self.pending.len() > bytes_max || !self.rotations.is_empty() {
             return Ok(None);
         }
-        self.write()?;
         Ok(Some(self.sync_job()))
     }
 

@@ -76,8 +76,8 @@ pub trait Journal: Send + Sync {
     /// The flush could not be started.
     fn flush(&mut self, done: Flushed) -> io::Result<()>;
 
-    /// An alternative flush for at most `bytes_max` pending bytes: writes them and leaves the sync
-    /// to the caller, which must run it before the next flush. None where that cannot be; nothing
+    /// An alternative flush for at most `bytes_max` pending bytes: the caller runs the job
+    /// itself, before the next flush. None where that cannot be; nothing
     /// has been done then.
     ///
     /// # Errors

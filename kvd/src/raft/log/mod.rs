@@ -23,6 +23,7 @@ mod removal;
 mod restart;
 mod scan;
 mod store;
+mod writer;
 
 pub use check::{Change, End};
 pub use copy::{copy, exists};

@@ -7,7 +7,7 @@ use std::sync::mpsc;
 
 use rustix::fs::{CWD, RenameFlags, renameat_with};
 
-use super::files::FileJournal;
+use super::files::{CHUNK_BYTES, FileJournal};
 use super::format::{self, Identity, OpenError};
 use super::journal::{Journal, JournalState};
 use super::record::Body;
@@ -63,8 +63,13 @@ fn write(chunks: &Path, contents: Contents<'_>) -> io::Result<()> {
     if let Some(vote) = vote {
         journal.save_vote(vote)?;
     }
+    let mut flushed = 0;
     for (id, body) in contents.entries {
         journal.append(id, body)?;
+        if journal.bytes() >= flushed + CHUNK_BYTES {
+            flush(&mut journal)?;
+            flushed = journal.bytes();
+        }
     }
     if let Some(committed) = committed {
         journal.save_committed(committed)?;

@@ -130,6 +130,9 @@ fn entries_evicted_from_the_cache_are_read_from_disk() {
         journal
             .append(log_id(1, index), body(index, 1 << 20))
             .unwrap();
+        if index % 5 == 0 {
+            sync(&mut journal);
+        }
     }
     let in_memory = |journal: &FileJournal| {
         let held = journal.entries.iter().filter(|slot| slot.body.is_some());
@@ -174,14 +177,16 @@ fn write_out_writes_pending_records_within_its_limit() {
 }
 
 #[test]
-fn syncs_keep_failing_after_the_first_failure() {
-    let disk = Disk::default();
-    let file = tempfile::tempfile().unwrap();
-    disk.sync(&file).unwrap();
-    let socket = std::os::unix::net::UnixStream::pair().unwrap().0;
-    let no_file = File::from(std::os::fd::OwnedFd::from(socket));
-    assert!(disk.sync(&no_file).is_err());
-    assert!(disk.sync(&file).is_err());
+fn flushes_keep_failing_after_the_first_failure() {
+    let (_temp, mut journal) = new_journal();
+    journal
+        .append(log_id(1, 1), body(1, CHUNK_BYTES as usize))
+        .unwrap();
+    let next = journal.open.file.path.clone();
+    fs::create_dir(&next).unwrap();
+    assert!(journal.sync_job()().is_err());
+    fs::remove_dir(&next).unwrap();
+    assert!(journal.sync_job()().is_err());
 }
 
 #[test]
@@ -224,17 +229,19 @@ fn records_that_contradict_the_log_are_refused() {
     assert_eq!(entries(&journal).len(), 4);
 }
 
-/// Appending a long record does not sync it; the chunk is closed with a later one.
 #[test]
-fn a_long_record_defers_chunk_rotation_to_the_next_append() {
+fn only_a_flush_on_the_logs_thread_rotates_the_files() {
     let (temp, mut journal) = new_journal();
-    let long = SYNCED_HERE_MAX + CHUNK_BYTES as usize;
-    journal.append(log_id(1, 1), body(1, long)).unwrap();
-    assert_eq!(journal.closed.len(), 0);
-    assert!(journal.pending.len() > long, "it is not written yet");
-    sync(&mut journal);
-    journal.append(log_id(1, 2), body(2, 10)).unwrap();
-    assert_eq!(journal.closed.len(), 1);
+    for index in 1..=3 {
+        journal
+            .append(log_id(1, index), body(index, CHUNK_BYTES as usize))
+            .unwrap();
+    }
+    // This also retires a chunk that has no file yet.
+    journal.purge(log_id(1, 2)).unwrap();
+    assert_eq!(chunks(temp.path()).unwrap().len(), 1);
+    assert!(journal.write_out(usize::MAX).unwrap().is_none());
+    assert_eq!(entries(&journal).len(), 1);
     sync(&mut journal);
     let held = entries(&journal);
     drop(journal);

@@ -1,0 +1,112 @@
+//! The file operations of the log's flushes. They run without the journal's lock, so a slow disk
+//! delays only the records that wait for it.
+
+use std::fs::File;
+use std::io;
+use std::path::PathBuf;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex};
+
+use kvd_core::crash_point;
+
+use super::chunk::{Chunk, ChunkFile};
+use super::preallocation::Preallocation;
+
+/// The buffer capacity that is kept between flushes.
+const BUFFER_BYTES_KEPT: usize = 1 << 20;
+
+/// The last records of a chunk, and the file that follows it.
+pub(super) struct Rotation {
+    pub(super) records: Vec<u8>,
+    pub(super) next: Arc<ChunkFile>,
+}
+
+/// Appends records to the chunk files.
+pub(super) struct Writer {
+    dir: PathBuf,
+    /// `None` after a failure: the operating system reports one only once, so no later sync may
+    /// report success.
+    tail: Mutex<Option<Tail>>,
+    written: AtomicU64,
+    spare: Mutex<Vec<u8>>,
+}
+
+/// The end of the last file.
+struct Tail {
+    file: Arc<File>,
+    /// The length of its records.
+    end: u64,
+    preallocation: Preallocation,
+}
+
+impl Writer {
+    pub(super) fn new(dir: PathBuf, open: &Chunk) -> io::Result<Self> {
+        let file = open.file.handle().clone();
+        let tail = Tail {
+            end: open.end - open.start,
+            preallocation: Preallocation::new(file.metadata()?.len()),
+            file,
+        };
+        Ok(Writer {
+            dir,
+            tail: Mutex::new(Some(tail)),
+            written: AtomicU64::new(open.end),
+            spare: Mutex::default(),
+        })
+    }
+
+    /// The log offset up to which the files have the records.
+    pub(super) fn written(&self) -> u64 {
+        self.written.load(Ordering::Acquire)
+    }
+
+    /// An empty buffer for the next records.
+    pub(super) fn buffer(&self) -> Vec<u8> {
+        std::mem::take(&mut self.spare.lock().expect("no panic while held"))
+    }
+
+    /// Completes the `rotations`, appends `records`, and syncs.
+    pub(super) fn flush(&self, rotations: Vec<Rotation>, mut records: Vec<u8>) -> io::Result<()> {
+        let mut slot = self.tail.lock().expect("no panic while held");
+        let mut tail = slot
+            .take()
+            .ok_or_else(|| io::Error::other("an earlier flush failed"))?;
+        for Rotation { records, next } in rotations {
+            // A chunk after an incomplete one would look like corruption.
+            self.write(&mut tail, &records)?;
+            tail.preallocation.cut(&tail.file, tail.end)?;
+            tail.file.sync_data()?;
+            next.create(&self.dir)?;
+            tail.file = next.handle().clone();
+            tail.end = 0;
+            tail.preallocation.restart();
+            crash_point!("log_chunk_closed");
+        }
+        self.write(&mut tail, &records)?;
+        tail.file.sync_data()?;
+        *slot = Some(tail);
+        records.clear();
+        records.shrink_to(BUFFER_BYTES_KEPT);
+        *self.spare.lock().expect("no panic while held") = records;
+        Ok(())
+    }
+
+    fn write(&self, tail: &mut Tail, records: &[u8]) -> io::Result<()> {
+        if !records.is_empty() {
+            tail.preallocation.write(&tail.file, records, tail.end)?;
+            tail.end += records.len() as u64;
+            self.written
+                .fetch_add(records.len() as u64, Ordering::Release);
+        }
+        Ok(())
+    }
+}
+
+impl Drop for Writer {
+    fn drop(&mut self) {
+        if let Ok(Some(tail)) = self.tail.get_mut() {
+            // A reader finds the end of the file either way.
+            drop(tail.preallocation.cut(&tail.file, tail.end));
+        }
+    }
+}
