@@ -176,7 +176,7 @@ pub struct Service {
     raft: RaftSlot,
     requests: Arc<dyn RequestHandler>,
     sink: Arc<dyn SnapshotSink>,
-    snapshots: Semaphore,
+    snapshots: Arc<Semaphore>,
     /// Changing this closes all connections.
     generation: watch::Sender<u64>,
     complaints: Throttle,
@@ -191,7 +191,7 @@ impl Service {
         sink: Arc<dyn SnapshotSink>,
     ) -> Arc<Self> {
         Arc::new(Service {
-            snapshots: Semaphore::new(ctx.limits.snapshots_in_max),
+            snapshots: Arc::new(Semaphore::new(ctx.limits.snapshots_in_max)),
             ctx,
             raft,
             requests,
@@ -299,8 +299,9 @@ async fn connection(
                 on_raft(&service.ctx.raft, served).await?;
             }
             ConnKind::Snapshot => {
-                let (raft, sink) = (service.raft.get(), &*service.sink);
-                transfer::receive(&service.ctx, conn, raft, sink, &service.snapshots).await?;
+                let (raft, sink) = (service.raft.get(), service.sink.clone());
+                transfer::receive(&service.ctx, conn, raft, sink, service.snapshots.clone())
+                    .await?;
             }
         }
         Ok::<(), HandshakeError>(())

@@ -84,7 +84,8 @@ async fn send_spool(
     } = conn;
     let limits = &ctx.limits;
     let write = async {
-        let mut file = File::open(&spool.path)?;
+        let path = spool.path.clone();
+        let file = Arc::new(on_worker(ctx, move || File::open(path)).await?);
         let mut burst = Burst::default();
         let frame = |burst: &mut Burst, kind, fill: &mut dyn FnMut(&mut Burst)| {
             burst.frame(kind, 0, hello.group, 0, SNAPSHOT_FRAME_BYTES_MAX, fill)
@@ -96,8 +97,9 @@ async fn send_spool(
         let started = Instant::now();
         while left > 0 {
             let len = left.min(SNAPSHOT_CHUNK_BYTES as u64) as usize;
-            let mut chunk = vec![0; len];
-            file.read_exact(&mut chunk)?;
+            let (file, mut chunk) = (file.clone(), vec![0; len]);
+            let read = move || (&*file).read_exact(&mut chunk).map(|()| chunk);
+            let chunk = on_worker(ctx, read).await?;
             left -= len as u64;
             digest.update(&chunk);
             let chunk = Bytes::from(chunk);
@@ -153,6 +155,15 @@ async fn send_spool(
     Ok(vote)
 }
 
+/// Runs a file operation where it may hang.
+async fn on_worker<T: Send + 'static>(
+    ctx: &Context,
+    job: impl FnOnce() -> io::Result<T> + Send + 'static,
+) -> io::Result<T> {
+    let done = env::blocking(&*ctx.workers, job).await;
+    done.unwrap_or_else(|| Err(io::Error::other("the worker has ended")))
+}
+
 /// Sleeps to keep the transfer within its rate limit.
 async fn rest(limits: &Limits, started: Instant, sent: u64) {
     if limits.snapshot_bytes_per_second > 0 {
@@ -180,8 +191,8 @@ pub(super) async fn receive(
     ctx: &Context,
     conn: Conn,
     port: Option<Arc<dyn RaftPort>>,
-    sink: &dyn SnapshotSink,
-    room: &Semaphore,
+    sink: Arc<dyn SnapshotSink>,
+    room: Arc<Semaphore>,
 ) -> Result<(), WireError> {
     let (hello, mut reader, limits) = (conn.hello, conn.reader, &ctx.limits);
     let mut out = Answers::new(conn.writer, &hello, limits);
@@ -222,8 +233,8 @@ async fn take<R: tokio::io::AsyncRead + Unpin>(
     reader: &mut FrameReader<R>,
     sender: NodeId,
     port: Option<Arc<dyn RaftPort>>,
-    sink: &dyn SnapshotSink,
-    room: &Semaphore,
+    sink: Arc<dyn SnapshotSink>,
+    room: Arc<Semaphore>,
 ) -> Result<Vote, Failure> {
     let limits = &ctx.limits;
     let mut next = async || match timeout(limits.silence.max(limits.idle), reader.next()).await {
@@ -238,7 +249,8 @@ async fn take<R: tokio::io::AsyncRead + Unpin>(
     let Some(port) = port else {
         return Err(Failure::Own("not ready".to_owned()));
     };
-    let _room = match room.try_acquire() {
+    // Each job holds the permit, so the leader's retries cannot pile up behind a hung disk.
+    let room = match room.try_acquire_owned() {
         Ok(permit) => permit,
         Err(TryAcquireError::NoPermits | TryAcquireError::Closed) => {
             return Err(Failure::Own(
@@ -252,7 +264,9 @@ async fn take<R: tokio::io::AsyncRead + Unpin>(
         )));
     }
     let own = |error: io::Error| Failure::Own(format!("storing the snapshot: {error}"));
-    let mut spool = sink.begin(&meta, bytes).map_err(own)?;
+    let announced = meta.clone();
+    let begin = move || Ok((sink.begin(&announced, bytes)?, room));
+    let (mut spool, mut room) = on_worker(ctx, begin).await.map_err(own)?;
     crash_point!("receive_begun");
     let (mut left, mut digest) = (bytes, Sha256::new());
     loop {
@@ -264,7 +278,8 @@ async fn take<R: tokio::io::AsyncRead + Unpin>(
                 }
                 left -= frame.body.len() as u64;
                 digest.update(&frame.body);
-                spool.write(&frame.body).map_err(own)?;
+                let write = move || spool.write(&frame.body).map(|()| (spool, room));
+                (spool, room) = on_worker(ctx, write).await.map_err(own)?;
                 crash_point!("receive_chunk");
             }
             SNAPSHOT_END => {
@@ -279,11 +294,8 @@ async fn take<R: tokio::io::AsyncRead + Unpin>(
             kind => return Err(WireError::Unexpected(kind).into()),
         }
     }
-    // Reading and syncing a large file takes longer than the peer waits for a keepalive.
-    let spool = env::blocking(&*ctx.workers, move || spool.finish())
-        .await
-        .unwrap_or_else(|| Err(io::Error::other("the worker has ended")))
-        .map_err(own)?;
+    let finish = move || Ok((spool.finish()?, room));
+    let (spool, _room) = on_worker(ctx, finish).await.map_err(own)?;
     let snapshot = Snapshot {
         meta,
         snapshot: SnapshotData::Spool(spool),
