@@ -25,6 +25,17 @@ tests:
           - { labels: '{alertname="KvdNoQuorum"}', value: 1 }
           - { labels: '{alertname="KvdNodeDown"}', value: 2 }
 
+  - name: a hung disk alerts at once, and a short hang does not
+    interval: 1m
+    input_series:
+      - { series: 'kvd_disk_hang_seconds{instance="a"}', values: 0 20 80 }
+      - { series: 'kvd_disk_hang_seconds{instance="b"}', values: 0 2 0 }
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 1m
+        exp_samples:
+          - { labels: '{alertname="KvdDiskHangs"}', value: 1 }
+
   - name: an archive that is down is behind, then failing, and then has a gap
     interval: 1m
     input_series:

@@ -82,6 +82,13 @@ groups:
         annotations:
           summary: "{{ $labels.job }} is fenced, and serves no keys; kvd shard list says why"
 
+      - alert: KvdDiskHangs
+        expr: kvd_disk_hang_seconds > 10
+        labels:
+          severity: critical
+        annotations:
+          summary: "The data disk of {{ $labels.instance }} has not answered for {{ $value | humanizeDuration }}"
+
       - alert: KvdSlowFsync
         expr: histogram_quantile(0.99, rate(kvd_log_fsync_duration_seconds_bucket[5m])) > 0.1
         for: 10m

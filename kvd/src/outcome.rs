@@ -125,6 +125,11 @@ pub(crate) fn leave_goes_on() -> Reply {
     Reply::error("TIMEOUT the membership change is not finished; repeat LEAVE to continue")
 }
 
+/// The node is sidelined, so it cannot apply what a linearizable read must see.
+pub(crate) fn disk_hangs() -> Reply {
+    Reply::error("CLUSTERDOWN The disk of this node hangs: use another member")
+}
+
 /// No majority confirmed a linearizable read within the hold time.
 pub(crate) fn no_read_quorum() -> Reply {
     Reply::error(

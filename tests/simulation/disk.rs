@@ -13,7 +13,7 @@ use kvd::raft::log::{
 };
 use kvd::raft::{LogId, Vote};
 use tokio::sync::Notify;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 use crate::bugs::{Plant, planted};
 
@@ -35,6 +35,8 @@ pub(crate) struct LogDisk {
     written: Vec<Record>,
     /// The number of truncations.
     pub(crate) truncations: u64,
+    /// The additional time of each sync. A change also applies to a running one.
+    pub(crate) delay: Duration,
 }
 
 impl Default for LogDisk {
@@ -44,6 +46,7 @@ impl Default for LogDisk {
             synced: 0,
             written: Vec::new(),
             truncations: 0,
+            delay: Duration::ZERO,
         }
     }
 }
@@ -192,6 +195,7 @@ impl Journal for SimJournal {
                 return;
             }
             sleep(latency(&random)).await;
+            wait_out(|| disk.lock().unwrap().delay).await;
             disk.lock().unwrap().sync(end);
             done(Ok(()));
         });
@@ -200,7 +204,9 @@ impl Journal for SimJournal {
 
     fn write_out(&mut self, _bytes_max: usize) -> io::Result<Option<SyncJob>> {
         let late = planted(Plant::EarlySync) || planted(Plant::EarlyTruncation);
-        if late || self.random.next().is_multiple_of(4) {
+        // All nodes share one thread, so only a flush can wait.
+        let is_delayed = !self.disk.lock().unwrap().delay.is_zero();
+        if late || is_delayed || self.random.next().is_multiple_of(4) {
             return Ok(None);
         }
         let disk = self.disk.clone();
@@ -237,6 +243,14 @@ fn latency(random: &Random) -> Duration {
     Duration::from_micros(us)
 }
 
+/// Waits for a delay that may change meanwhile.
+async fn wait_out(delay: impl Fn() -> Duration) {
+    let began = Instant::now();
+    while began.elapsed() < delay() {
+        sleep((delay() - began.elapsed()).min(Duration::from_millis(100))).await;
+    }
+}
+
 /// Workers as tasks.
 pub(crate) struct Tasks {
     pub(crate) random: Random,
@@ -264,7 +278,7 @@ impl Workers for Tasks {
                 own.0.notified().await;
                 sleep(latency(&random)).await;
                 if let Some(slow) = &slow {
-                    sleep(Duration::from_millis(slow.load(Ordering::Relaxed))).await;
+                    wait_out(|| Duration::from_millis(slow.load(Ordering::Relaxed))).await;
                 }
                 if !run() {
                     return;

@@ -9,6 +9,7 @@
 //! cargo test ... -- --seed 42 --scripts                     one seed of the scripts scenario
 //! cargo test ... -- --seed 42 --shards                      one seed of the shards scenario
 //! cargo test ... -- --seed 42 --shard-changes               the same with an operator's changes
+//! cargo test ... -- --seed 42 --liveness                    one seed of slow and hung calls
 //! ```
 //!
 //! Without `--seed` it also checks that it detects the injected [`bugs`].
@@ -27,6 +28,7 @@ mod clients;
 mod collections;
 mod disk;
 mod engine;
+mod liveness;
 mod net;
 mod run;
 mod scripts;
@@ -49,6 +51,9 @@ const SCRIPTS_EVERY: u64 = 6;
 
 /// The same for the scenarios with shards. It is odd, since a seed's parity sets the sides that crash.
 const SHARDS_EVERY: u64 = 3;
+
+/// The same for the liveness scenario, in which a seed's parity sets the number of voters.
+const LIVENESS_EVERY: u64 = 3;
 
 /// Seeds of which one must show an injected bug.
 const PLANTED_SEEDS: u64 = 200;
@@ -218,7 +223,7 @@ fn all() -> ExitCode {
 }
 
 /// The scenarios of a seed, and how often each runs: a second run checks determinism.
-fn scenarios(seed: u64, first: u64) -> [(Scenario, usize); 4] {
+fn scenarios(seed: u64, first: u64) -> [(Scenario, usize); 5] {
     let every = |seeds: u64| usize::from((seed - first).is_multiple_of(seeds));
     // Only even seeds run all workloads.
     let is_first_even = seed == first.next_multiple_of(2);
@@ -228,6 +233,7 @@ fn scenarios(seed: u64, first: u64) -> [(Scenario, usize); 4] {
             every(SHARDS_EVERY) + usize::from(seed == first),
         ),
         (Scenario::ShardChanges, every(SHARDS_EVERY)),
+        (Scenario::Liveness, every(LIVENESS_EVERY)),
         (Scenario::Scripts, every(SCRIPTS_EVERY)),
         (Scenario::RandomFaults, 1 + usize::from(is_first_even)),
     ]

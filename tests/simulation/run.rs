@@ -16,7 +16,7 @@ use crate::clients::{self, Client};
 use crate::collections::Collections;
 use crate::net::Wires;
 use crate::world::{MEMBERS, World, client_addr, name, raft_addr, say};
-use crate::{scripts, shards};
+use crate::{liveness, scripts, shards};
 
 const CLIENTS: usize = 4;
 
@@ -131,9 +131,9 @@ pub(crate) async fn level(
     ))
 }
 
-/// Adds all members but the last to the first.
-pub(crate) async fn form_cluster(wires: &Arc<Wires>) -> Result<(), String> {
-    for n in 1..MEMBERS - 1 {
+/// Makes a cluster of the first `count` nodes.
+pub(crate) async fn form_cluster(wires: &Arc<Wires>, count: usize) -> Result<(), String> {
+    for n in 1..count {
         let mut first = Client::connect(&wires.at(ADMIN), &client_addr(0)).await;
         let first = first.as_mut().ok_or("node0 does not answer")?;
         let joined = first.call(&["JOIN", &name(n), &raft_addr(n)]).await;
@@ -158,7 +158,7 @@ async fn live(seed: u64) -> Result<String, String> {
     } else {
         (CLIENTS, None)
     };
-    form_cluster(&wires).await?;
+    form_cluster(&wires, MEMBERS - 1).await?;
     let world: Shared = Arc::new(tokio::sync::Mutex::new(world));
     let (record, stop) = (
         Arc::<Mutex<Record>>::default(),
@@ -285,11 +285,14 @@ pub(crate) enum Scenario {
     ShardHistories,
     /// The same load, with changes of members and shards in place of the faults.
     ShardChanges,
+    /// See [`liveness`].
+    Liveness,
 }
 
 impl Scenario {
     /// Each with its command-line option, except the default.
-    pub(crate) const OPTIONS: [(Scenario, &str); 4] = [
+    pub(crate) const OPTIONS: [(Scenario, &str); 5] = [
+        (Scenario::Liveness, "--liveness"),
         (Scenario::Scripts, "--scripts"),
         (Scenario::Shards, "--shards"),
         (Scenario::ShardHistories, "--shard-histories"),
@@ -325,6 +328,7 @@ pub(crate) fn run(seed: u64, scenario: Scenario) -> Result<String, String> {
         .map_err(|error| error.to_string())?;
     match scenario {
         Scenario::RandomFaults => runtime.block_on(live(seed)),
+        Scenario::Liveness => runtime.block_on(liveness::run(seed)),
         Scenario::Scripts => runtime.block_on(scripts::run(seed, discards)),
         Scenario::Shards => runtime.block_on(shards::run(seed, shards::Plan::Faults)),
         Scenario::ShardHistories => runtime.block_on(shards::run(seed, shards::Plan::Handovers)),

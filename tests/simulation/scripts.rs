@@ -94,7 +94,7 @@ pub(crate) async fn run(seed: u64, discards: Discards) -> Result<String, String>
     let mut world = World::new(&random, wires.clone(), temp);
     world.job_time = SCRIPT_TIME;
     world.start_all().await?;
-    form_cluster(&wires).await?;
+    form_cluster(&wires, MEMBERS - 1).await?;
     let run = Run {
         world: Arc::new(tokio::sync::Mutex::new(world)),
         wires,

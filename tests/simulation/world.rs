@@ -234,6 +234,7 @@ impl World {
             env: env.clone(),
             raft_runtime: Handle::current(),
             io_runtime: Handle::current(),
+            watchdog_runtime: Handle::current(),
             scope: scope.clone(),
             open_engine: Arc::new(move |_| Ok(engine::opened(&engine, clock.clone()))),
             open_log: Arc::new(move |_, _, on_fatal| {
@@ -366,7 +367,19 @@ impl World {
         self.wires.heal();
         for member in &self.members {
             member.slow_store_ms.store(0, Ordering::Relaxed);
+            member.log.lock().unwrap().delay = Duration::ZERO;
         }
+    }
+
+    pub(crate) fn delay_syncs(&self, n: usize, delay: Duration) {
+        say!("the log of {} takes {delay:?} per sync", name(n));
+        self.members[n].log.lock().unwrap().delay = delay;
+    }
+
+    pub(crate) fn delay_engine(&self, n: usize, delay: Duration) {
+        say!("the engine of {} takes {delay:?} per job", name(n));
+        let ms = delay.as_millis() as u64;
+        self.members[n].slow_store_ms.store(ms, Ordering::Relaxed);
     }
 
     /// A member that takes itself for the leader.
@@ -434,7 +447,7 @@ impl World {
     pub(crate) async fn fault(&mut self) -> Result<(), String> {
         self.faults += 1;
         let n = self.below(MEMBERS);
-        match self.below(17) {
+        match self.below(18) {
             0..=2 => self.crash(n).await,
             3 => {
                 for n in 0..MEMBERS {
@@ -471,8 +484,7 @@ impl World {
                     0 => self.below(4000) as u64,
                     _ => 0,
                 };
-                say!("the engine of {} takes {ms} ms per job", name(n));
-                self.members[n].slow_store_ms.store(ms, Ordering::Relaxed);
+                self.delay_engine(n, Duration::from_millis(ms));
             }
             12 | 13 => {
                 // Long enough for a new leader to be elected, but short enough that the old
@@ -496,6 +508,15 @@ impl World {
                 if self.node(n).is_some() {
                     self.pause(n, Duration::from_millis(50 + self.below(3000) as u64));
                 }
+            }
+            16 => {
+                // Both shorter and longer than a hang.
+                self.delay_syncs(n, Duration::from_millis(self.below(4000) as u64));
+                let disk = self.members[n].log.clone();
+                tokio::spawn(async move {
+                    sleep(Duration::from_secs(4)).await;
+                    disk.lock().unwrap().delay = Duration::ZERO;
+                });
             }
             _ => {
                 say!("the network heals");

@@ -11,6 +11,7 @@ use kvd_core::storage;
 
 use super::service::Service;
 use crate::config::Values;
+use crate::metrics::status::Hang;
 use crate::node::{ConfigLimits, Node, ReadLevel, Reading, Status};
 use crate::push::Audience;
 use crate::raft::NodeId;
@@ -46,6 +47,10 @@ impl<S: Service> Host for Adapter<S> {
         fn limits() -> ConfigLimits;
         fn export(options: export::Options) -> impl Future<Output = Result<(String, Spool), Reply>> + Send;
         fn client_capacity() -> usize;
+    }
+
+    fn hang(&self) -> Option<Hang> {
+        self.0.as_node()?.hang()
     }
 
     fn has_indexes(&self) -> bool {

@@ -59,6 +59,7 @@ impl Node {
             dir: parts.dir,
             env: parts.doors,
             raft_runtime: parts.raft_runtime,
+            watchdog_runtime: parts.io_runtime.clone(),
             io_runtime: parts.io_runtime,
             scope: parts.scope,
             open_engine: parts.open_engine,

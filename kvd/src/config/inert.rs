@@ -18,7 +18,6 @@ const PARAMETERS: &[(&str, &str)] = &[
     ("lazyfree-lazy-user-flush", "no"),
     ("list-compress-depth", "0"),
     ("list-max-listpack-size", "-2"),
-    ("replica-priority", "100"),
     ("set-max-intset-entries", "512"),
     ("set-max-listpack-entries", "128"),
     ("set-max-listpack-value", "64"),
@@ -33,7 +32,6 @@ const ALIASES: &[&str] = &[
     "hash-max-ziplist-entries",
     "hash-max-ziplist-value",
     "list-max-ziplist-size",
-    "slave-priority",
     "zset-max-ziplist-entries",
     "zset-max-ziplist-value",
 ];
@@ -116,8 +114,6 @@ impl InertParameters {
 }
 
 fn position(name: &str) -> Option<usize> {
-    let name = name
-        .replace("ziplist", "listpack")
-        .replace("slave-", "replica-");
+    let name = name.replace("ziplist", "listpack");
     PARAMETERS.iter().position(|(known, _)| *known == name)
 }

@@ -27,6 +27,8 @@ const I32_MAX: i128 = i32::MAX as i128;
 const I64_MAX: i128 = i64::MAX as i128;
 const U64_MAX: i128 = u64::MAX as i128;
 
+const PRIORITY: Integer = Integer(0..=I64_MAX);
+
 const ENTRY_BYTES_DEFAULT: usize = 64 << 20;
 
 /// Defines [`Values`] and [`rows`] from rows of the form `name: type = default, syntax, attributes;`.
@@ -187,6 +189,9 @@ settings! {
         /// A follower that has lost its leader starts an election after one to two times this.
         /// Must exceed --heartbeat-interval, and scales up with it if only that is set
         election_timeout: Duration = ELECTION_TIMEOUT, Time(MILLISECOND, 2..=3_600_000);
+        /// With 0, this voter hands leadership to a healthy voter whose priority is not 0. All other
+        /// values are alike
+        replica_priority: u64 = 100, PRIORITY, Live;
         /// How long commands wait for a leader before they fail
         hold: Duration = Duration::from_secs(5), Time(MILLISECOND, 0..=I64_MAX);
         /// Keep the cluster's feature level from rising above this, so that an upgrade can be
@@ -210,9 +215,9 @@ settings! {
         /// Whether a follower forwards writes to the leader or redirects with MOVED; auto
         /// redirects only cluster-aware clients
         follower_writes: RedirectMode = RedirectMode::Auto, REDIRECT_MODES, Live;
-        /// Close client connections when this node has lost contact with the cluster, shortly
-        /// before --hold ends, so that clients look for another node. Local reads and diagnosis
-        /// continue
+        /// Close client connections when this node has lost contact with the cluster or its disk
+        /// hangs, shortly before --hold ends, so that clients look for another node. Local reads and
+        /// diagnosis continue
         disconnect_when_cut_off: bool = true, Bool, Live;
         /// Password of the default user on this node, until ACL SETUSER changes that user
         requirepass: Option<String> = None, OffAt("", Text("PASSWORD", non_empty)), Live, Secret;
@@ -317,6 +322,9 @@ settings! {
         /// Serve a non-loopback --http-addr without authentication. It reveals names, addresses
         /// and statistics, but no keys or values
         insecure_http: bool = false, Bool, Switch;
+        /// /livez fails once a hung call to the data disk has blocked the node for this long; 0
+        /// means never
+        disk_hang_timeout: Option<Duration> = Some(Duration::from_secs(60)), OffAt("0", Time(SECOND, 0..=I32_MAX));
     }
     "Diagnostics" {
         /// Minimum severity of the logged lines
@@ -338,7 +346,7 @@ settings! {
 }
 
 /// Redis's names for parts of other settings. They have no field of their own.
-fn shorthands() -> [Setting; 7] {
+fn shorthands() -> [Setting; 8] {
     const SECTION: &str = "Redis shorthands";
     [
         Setting {
@@ -416,6 +424,18 @@ fn shorthands() -> [Setting; 7] {
             set: |values, items| {
                 values.busy_reply_threshold =
                     Duration::from_millis(Integer(0..=I64_MAX).parse_items(items)?);
+                Ok(())
+            },
+        },
+        Setting {
+            name: "slave-priority".to_owned(),
+            section: SECTION,
+            help: "Older name of --replica-priority",
+            form: Form::Integer,
+            attributes: &[ShorthandFor("replica-priority"), Live],
+            get: |values| values.replica_priority.to_string(),
+            set: |values, items| {
+                values.replica_priority = PRIORITY.parse_items(items)?;
                 Ok(())
             },
         },

@@ -140,3 +140,10 @@ pub(super) fn new_identity(birth: &Birth, random: &Random) -> Identity {
         migrating: false,
     }
 }
+
+impl Identity {
+    /// The latest start of a peer that this node has seen.
+    pub(crate) fn last_seen(&self, peer: NodeId) -> Option<Incarnation> {
+        self.peers.get(&format!("{peer:016x}")).copied()
+    }
+}

@@ -39,6 +39,7 @@ const FIELDS: Table = &[
     ("kvd_raft_snapshots_installed_total", "raft_snapshots_installed", "Snapshots installed"),
     ("kvd_raft_feature_level", "raft_feature_level", "Feature level of the cluster"),
     ("kvd_log_bytes", "raft_log_bytes", "Size of the Raft log"),
+    ("kvd_disk_hang_seconds", "raft_disk_hang_seconds", "Duration of a call to the data disk that hangs; 0 if none does"),
     ("kvd_disk_free_bytes", "raft_disk_free_bytes", "Free space on the data volume"),
     ("kvd_disk_available_bytes", "backend_disk_available_bytes", "Disk space available for the data to grow"),
     ("kvd_engine_disk_bytes", "backend_disk_bytes", "Size of the engine's files"),

@@ -47,11 +47,8 @@ impl Routes {
             return with_header(refusal, header::ALLOW, "GET, HEAD");
         }
         match request.uri.path() {
-            "/livez" => text(StatusCode::OK, "ok"),
-            "/readyz" => match self.node.check_ready().await {
-                Ok(()) => text(StatusCode::OK, "ok"),
-                Err(reason) => text(StatusCode::SERVICE_UNAVAILABLE, reason),
-            },
+            "/livez" => probe(self.node.check_live()),
+            "/readyz" => probe(self.node.check_ready().await),
             _ if !self.admits(request, client).await => {
                 let reason = "give the name and password of a user who may run INFO";
                 let refusal = text(StatusCode::UNAUTHORIZED, reason);
@@ -82,6 +79,13 @@ impl Routes {
                 Some((user, password)) => self.server.may_observe(&user, &password, client).await,
                 None => false,
             }
+    }
+}
+
+fn probe(checked: Result<(), &str>) -> Response {
+    match checked {
+        Ok(()) => text(StatusCode::OK, "ok"),
+        Err(reason) => text(StatusCode::SERVICE_UNAVAILABLE, reason),
     }
 }
 

@@ -6,6 +6,12 @@ use super::status::{Health, Member, Role};
 /// A member that is more entries behind than this makes the cluster degraded.
 const HEALTHY_LAG_MAX: u64 = 5000;
 
+/// Shorter syncs are never slow.
+const SLOW_SYNC_MS: u64 = 100;
+
+/// One disk is slower than another if it takes this many times as long.
+const SLOWER_FACTOR: u64 = 4;
+
 /// An archive is behind at this multiple of `--archive-max-lag`, as for the alert.
 const ARCHIVE_LAGS_MAX: u64 = 3;
 
@@ -21,7 +27,7 @@ impl Health {
     ) -> (Health, String) {
         if !quorum {
             let (reached, all, needed) = count_voters(members);
-            let summary = match reached < needed {
+            let mut summary = match reached < needed {
                 true => format!(
                     "No quorum: this node reaches {reached} of {all} voters and needs {needed}. \
                      Writes and linearizable reads fail."
@@ -31,10 +37,15 @@ impl Health {
                      linearizable reads wait."
                 ),
             };
+            let hangs: Vec<_> = members.iter().filter_map(Member::hang).collect();
+            if !hangs.is_empty() {
+                summary += &format!(" Also, {}.", hangs.join("; "));
+            }
             return (Health::NoQuorum, summary);
         }
         let mut problems = shards.map_or(Vec::new(), ShardsStatus::problems);
         problems.extend(members.iter().filter_map(Member::problem));
+        problems.extend(slow_disks(members));
         problems.extend(archive_problems(members));
         problems.extend(members.iter().filter_map(Member::backup_problem));
         match problems.is_empty() {
@@ -66,6 +77,22 @@ fn count_voters(members: &[Member]) -> (usize, usize, usize) {
         all,
         all / 2 + 1,
     )
+}
+
+/// Disks that are all equally slow are no fault of one member.
+fn slow_disks(members: &[Member]) -> impl Iterator<Item = String> {
+    let times = members
+        .iter()
+        .filter_map(|member| Some((member.details.log_sync_ms?, &member.name)));
+    let quickest = times.clone().map(|(ms, _)| ms).min().unwrap_or(0);
+    times
+        .filter(move |(ms, _)| is_slower(*ms, quickest))
+        .map(|(ms, name)| format!("the disk of {name} is slow: a sync takes {ms} ms"))
+}
+
+/// Whether a disk whose syncs take `ms` is at fault beside one whose syncs take `other_ms`.
+pub(crate) fn is_slower(ms: u64, other_ms: u64) -> bool {
+    ms >= SLOW_SYNC_MS && ms / SLOWER_FACTOR >= other_ms
 }
 
 /// The leader writes the archive, so its view counts. Any member must be able to take over.
@@ -116,9 +143,16 @@ impl Member {
         Some(format!("backups fail on {}: {error}", self.name))
     }
 
+    fn hang(&self) -> Option<String> {
+        let hang = self.details.disk_hang.as_ref()?;
+        Some(format!("the disk of {} hangs: {hang}", self.name))
+    }
+
     fn problem(&self) -> Option<String> {
         let name = &self.name;
-        if !self.reachable {
+        if let Some(hang) = self.hang() {
+            Some(hang)
+        } else if !self.reachable {
             Some(format!("{name} is unreachable"))
         } else if self.details.disk.is_some_and(|disk| disk.low) {
             Some(format!("{name} is short of disk space"))

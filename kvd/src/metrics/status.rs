@@ -4,6 +4,9 @@
 //! Fields may be added but never removed, and new ones must be optional: members and subcommands
 //! of different versions read each other's JSON.
 
+use std::fmt;
+use std::time::Duration;
+
 use serde::{Deserialize, Serialize};
 
 use super::shards::ShardsStatus;
@@ -39,7 +42,7 @@ pub struct ClusterStatus {
 #[serde(rename_all = "snake_case")]
 pub enum Health {
     Healthy,
-    /// There is a quorum, but a member is unreachable, far behind or short of disk space, or a shard,
+    /// There is a quorum, but a member is unreachable or far behind, or its disk, a shard,
     /// the archive or a member's backups have a problem.
     Degraded,
     NoQuorum,
@@ -90,8 +93,37 @@ pub struct Details {
     pub backup_error: Option<String>,
     /// `None` before release 0.4.0.
     pub throttling: Option<Throttling>,
+    /// The usual time of a sync of its log; `None` before release 0.5.0.
+    pub log_sync_ms: Option<u64>,
+    /// An unreachable member may have this too, since it reports a hang unasked.
+    pub disk_hang: Option<Hang>,
     #[serde(flatten)]
     pub gauges: Gauges,
+}
+
+/// A call to a member's disk that has not returned.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Hang {
+    /// The call, in words.
+    pub call: String,
+    /// How long it has lasted.
+    pub ms: u64,
+    /// It keeps the member from appending or applying entries.
+    pub blocks: bool,
+    /// The other voters go on without the member, and its clients should use them.
+    pub sidelined: bool,
+}
+
+impl Hang {
+    pub(crate) fn has_blocked_for(&self, time: Duration) -> bool {
+        self.blocks && Duration::from_millis(self.ms) >= time
+    }
+}
+
+impl fmt::Display for Hang {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} has not returned for {} s", self.call, self.ms / 1000)
+    }
 }
 
 /// The continuous archive. A follower repeats what the leader last told it.

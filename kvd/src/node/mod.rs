@@ -15,11 +15,13 @@ mod scripts;
 mod services;
 mod setup;
 mod shards;
+mod shared_dir;
 mod time;
 mod timeouts;
 mod types;
 mod upkeep;
 mod users;
+mod watchdog;
 mod write;
 
 use std::sync::Arc;
@@ -57,7 +59,7 @@ use crate::config::{Released, Values};
 use crate::env::Watched as _;
 use crate::metrics::Metrics;
 use crate::metrics::shards::ShardsStatus;
-use crate::metrics::status::ClusterStatus;
+use crate::metrics::status::{ClusterStatus, Hang};
 use crate::metrics::timing::Histogram;
 use crate::outcome;
 use crate::push::Audience;
@@ -93,6 +95,7 @@ impl Node {
 
     /// Begins a graceful stop; [`stopping`](Self::stopping) notifies all waiters.
     pub fn shutdown(&self) {
+        self.resources().willingness.stop();
         self.lifecycle.stopping.send_replace(true);
     }
 
@@ -223,7 +226,7 @@ impl Node {
     pub fn reads_are_fast(&self) -> bool {
         self.lifecycle.core().is_some_and(|core| {
             let store = core.machine.store();
-            store.engine().caps().contains(Caps::FAST_READ)
+            store.engine().caps().contains(Caps::FAST_READ) && core.vitals.hang().is_none()
         })
     }
 
@@ -448,6 +451,19 @@ impl Node {
         self.lifecycle.services()?.shard_port.last_status()
     }
 
+    /// The call to this node's disk that hangs, if there is one.
+    pub(crate) fn hang(&self) -> Option<Hang> {
+        self.lifecycle.core()?.vitals.hang()
+    }
+
+    /// Fails once a hung disk has blocked the member for `--disk-hang-timeout`.
+    pub(crate) fn check_live(&self) -> Result<(), &'static str> {
+        match (self.hang(), self.lifecycle.setup.settings.disk_hang_timeout) {
+            (Some(hang), Some(limit)) if hang.has_blocked_for(limit) => Err("the disk hangs"),
+            _ => Ok(()),
+        }
+    }
+
     /// Checks that a linearizable read would succeed now. The error reveals no names or addresses.
     pub(crate) async fn check_ready(&self) -> Result<(), &'static str> {
         if self.lifecycle.stopping.current() {
@@ -549,6 +565,7 @@ impl Node {
     /// Takes over the settings that CONFIG SET may change.
     pub(crate) fn reconfigure(&self, settings: &Values) {
         *self.resources().budgets() = Budgets::new(settings);
+        self.resources().willingness.configure(settings);
         self.lifecycle.impose_budgets();
     }
 

@@ -152,6 +152,10 @@ impl PeerPort {
                 false => Response::Refused,
             },
             Request::Status => services.reporter.answer_status(),
+            Request::Hang(hang) => {
+                core.vitals.record(asker, hang);
+                Response::Reply(Reply::Ok)
+            }
             Request::Greet { member } => services.greeter.answer(asker, member).await,
             Request::Announce {
                 raft_addr,

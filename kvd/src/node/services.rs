@@ -3,6 +3,7 @@
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use super::core::Core;
+use super::core::fitness::Willingness;
 use super::disk::DiskGuard;
 use super::membership::Membership;
 use super::membership::announce::{Announcer, Moved};
@@ -12,8 +13,9 @@ use super::peer::greeting::Greeter;
 use super::peer::publish::Publisher;
 use super::read::Barrier;
 use super::report::health::Reporter;
-use super::setup::{NodeMetrics, SharedDir};
+use super::setup::NodeMetrics;
 use super::shards::{Mover, ShardNode, ShardPort};
+use super::shared_dir::SharedDir;
 use super::time::Timekeeper;
 use super::time::ticks::Ticker;
 use super::upkeep::archive::Archiver;
@@ -34,6 +36,7 @@ use crate::scripting::Scripts;
 pub(super) struct Resources {
     pub(super) dir: SharedDir,
     pub(super) disk: Arc<DiskGuard>,
+    pub(super) willingness: Arc<Willingness>,
     pub(super) budgets: Arc<Mutex<Budgets>>,
     pub(super) metrics: Arc<NodeMetrics>,
     /// This node's subscribers and tracking clients.
@@ -50,7 +53,10 @@ pub(super) struct Resources {
 
 impl Resources {
     pub(super) fn new(dir: DataDir, settings: &Values) -> Self {
+        let willingness = Arc::new(Willingness::default());
+        willingness.configure(settings);
         Resources {
+            willingness,
             disk: Arc::new(DiskGuard::new(
                 dir.path(),
                 dir.engine(),

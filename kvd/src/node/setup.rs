@@ -1,14 +1,14 @@
 //! What a node is given at its start.
 
 use std::path::Path;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use kvd_core::storage::{self, Engine};
 
 use crate::config::{self, ELECTION_TIMEOUT, Released, Values};
-use crate::data_dir::{Addresses, DataDir, Identity};
+use crate::data_dir::{Addresses, DataDir};
 use crate::env::{Env, NodeScope};
 use crate::metrics::Metrics;
 use crate::raft::log::LogStore;
@@ -73,6 +73,8 @@ pub struct Components {
     /// Raft's runtime, which nothing else may block.
     pub raft_runtime: tokio::runtime::Handle,
     pub io_runtime: tokio::runtime::Handle,
+    /// A runtime on a thread that never waits for the disk.
+    pub watchdog_runtime: tokio::runtime::Handle,
     pub scope: Arc<NodeScope>,
     pub open_engine: OpenEngine,
     pub open_log: OpenLog,
@@ -88,24 +90,7 @@ pub(super) struct Setup {
     pub(super) scope: Arc<NodeScope>,
     pub(super) raft_runtime: tokio::runtime::Handle,
     pub(super) io_runtime: tokio::runtime::Handle,
+    pub(super) watchdog_runtime: tokio::runtime::Handle,
     pub(super) auth: Arc<dyn transport::Auth>,
     pub(super) fatal: OnFatal,
-}
-
-/// The data directory, for the tasks that read or update its identity.
-#[derive(Clone)]
-pub(super) struct SharedDir(Arc<Mutex<DataDir>>);
-
-impl SharedDir {
-    pub(super) fn new(dir: DataDir) -> Self {
-        SharedDir(Arc::new(Mutex::new(dir)))
-    }
-
-    pub(super) fn lock(&self) -> MutexGuard<'_, DataDir> {
-        self.0.lock().expect("no panic while held")
-    }
-
-    pub(super) fn identity(&self) -> Identity {
-        self.lock().identity().clone()
-    }
 }

@@ -1,18 +1,24 @@
 //! kvd's type configuration for openraft.
 
+use std::any::type_name;
 use std::fmt;
 use std::future::Future;
 use std::time::Duration;
 
 use bytes::Bytes;
 use kvd_core::resp::Reply;
+use openraft::errors::RPCError;
 use openraft::impls::{InlineBatch, TokioRuntime};
+use openraft::raft::VoteResponse;
 use openraft::raft::responder::Responder;
 use openraft::type_config::alias::LogIdOf;
 use openraft::{AsyncRuntime, OptionalSend, RaftTypeConfig};
 use tokio::time::Instant;
 
 pub use crate::data_dir::ids::NodeId;
+
+/// How long a candidate waits for a voter's disk. Other voters can begin a new election meanwhile.
+pub(crate) const VOTE_SYNC_TIME_MAX: Duration = Duration::from_secs(60);
 
 /// A log id: the leader's term and the index.
 pub type LogId = LogIdOf<TypeConfig>;
@@ -192,6 +198,12 @@ impl AsyncRuntime for NodeRuntime {
         duration: Duration,
         future: F,
     ) -> Self::Timeout<R, F> {
+        // openraft gives a vote only the election timeout, which a voter's sync may exceed. It has
+        // no setting for that, and `R` has no `TypeId`.
+        type VoteResult = Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>>;
+        if type_name::<R>() == type_name::<VoteResult>() {
+            return TokioRuntime::timeout(duration + VOTE_SYNC_TIME_MAX, future);
+        }
         TokioRuntime::timeout(duration, future)
     }
 

@@ -5,12 +5,14 @@
 //! therefore tell, without the Raft task, whether this node may have helped elect a later leader,
 //! and which index a read must wait for.
 
-use std::sync::Mutex;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::SeqCst;
+use std::sync::{Mutex, MutexGuard};
+use std::time::Duration;
 
 use kvd_core::planted;
 use tokio::sync::watch;
+use tokio::time::Instant;
 
 use super::types::LogId;
 
@@ -20,6 +22,30 @@ pub struct Standing {
     term: AtomicU64,
     committed: Mutex<Option<LogId>>,
     wanted: watch::Sender<()>,
+    restraint: Mutex<Restraint>,
+}
+
+/// The longest that a node stays out of new elections after a wait for its disk.
+const RESTRAINT_MAX: Duration = Duration::from_secs(2);
+
+/// What keeps a node out of new elections.
+#[derive(Debug, Default)]
+struct Restraint {
+    disk_waits: usize,
+    until: Option<Instant>,
+    is_sidelined: bool,
+}
+
+/// Raft waits for the disk until this is dropped.
+pub(crate) struct DiskWait<'a>(&'a Standing, Instant);
+
+impl Drop for DiskWait<'_> {
+    fn drop(&mut self) {
+        let (mut restraint, now) = (self.0.restraint(), Instant::now());
+        let until = now + (2 * (now - self.1)).min(RESTRAINT_MAX);
+        restraint.disk_waits -= 1;
+        restraint.until = restraint.until.max(Some(until));
+    }
 }
 
 impl Standing {
@@ -66,6 +92,32 @@ impl Standing {
     pub fn committed_in(&self, term: u64) -> Option<LogId> {
         let committed = *self.committed.lock().expect("no panic while held");
         committed.filter(|id| id.leader_id.term == term)
+    }
+
+    fn restraint(&self) -> MutexGuard<'_, Restraint> {
+        self.restraint.lock().expect("no panic while held")
+    }
+
+    /// Records that Raft handles no message until the disk has answered.
+    pub(crate) fn wait_for_disk(&self) -> DiskWait<'_> {
+        self.restraint().disk_waits += 1;
+        DiskWait(self, Instant::now())
+    }
+
+    /// Whether Raft waits for the disk, or did so a moment ago. A timeout then says nothing about
+    /// the leader or the running election, so the node neither asks for pre-votes nor grants them.
+    pub(crate) fn is_held_by_disk(&self) -> bool {
+        let restraint = self.restraint();
+        restraint.disk_waits > 0 || restraint.until.is_some_and(|until| Instant::now() < until)
+    }
+
+    /// A sidelined node votes, but does not try to lead.
+    pub(crate) fn set_sidelined(&self, is_sidelined: bool) {
+        self.restraint().is_sidelined = is_sidelined;
+    }
+
+    pub(crate) fn may_campaign(&self) -> bool {
+        !self.is_held_by_disk() && !self.restraint().is_sidelined
     }
 }
 

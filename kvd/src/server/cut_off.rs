@@ -1,4 +1,5 @@
-//! Closes client connections when the node has lost contact with its cluster, or its shard has left.
+//! Closes client connections when the node has lost contact with its cluster, its disk hangs, or its
+//! shard has left.
 //!
 //! Most clients look for another node only after a connection has ended. An error reply keeps them
 //! on this node, and some workers exit on one. The connections therefore close shortly before held
@@ -54,9 +55,27 @@ impl<S: Host> Shared<S> {
                 Some(_) => first_later_id = next_id,
                 None => self.ride_out_quorum_loss(first_later_id).await,
             }
+            self.ride_out_hang().await;
             self.close_forsaken_subscribers();
             sleep(POLL).await;
         }
+    }
+
+    /// Closes the connections of a member that has been sidelined for long, and waits until it is back.
+    async fn ride_out_hang(&self) {
+        let sidelined = || self.host.hang().filter(|hang| hang.sidelined);
+        if sidelined().is_some_and(|hang| hang.has_blocked_for(self.disconnect_after())) {
+            self.strand_clients(self.next_id.load(SeqCst), "this node's disk hangs");
+            while sidelined().is_some() {
+                sleep(POLL).await;
+            }
+            self.release_clients();
+        }
+    }
+
+    fn disconnect_after(&self) -> Duration {
+        let values = self.settings();
+        (values.hold / 5 * 3).max(DISCONNECT_TIMEOUTS_MIN * values.election_timeout)
     }
 
     /// The other shards send no messages to one that is removed or replaced.
@@ -73,30 +92,32 @@ impl<S: Host> Shared<S> {
 
     /// Returns when the node has a quorum again.
     async fn ride_out_quorum_loss(&self, first_later_id: u64) {
-        let values = self.settings();
-        let cut_off_after = CUT_OFF_TIMEOUTS * values.election_timeout;
-        let disconnect_after =
-            (values.hold / 5 * 3).max(DISCONNECT_TIMEOUTS_MIN * values.election_timeout);
+        let cut_off_after = CUT_OFF_TIMEOUTS * self.settings().election_timeout;
         // A leader without a majority is heard now and then, so only a confirmed one counts.
         let mut quorum = std::pin::pin!(self.host.ensure(Condition::Quorum));
         if timeout(cut_off_after, &mut quorum).await.is_ok() {
             return;
         }
         self.is_cut_off.store(true, SeqCst);
-        let waited = timeout(disconnect_after - cut_off_after, &mut quorum).await;
+        let waited = timeout(self.disconnect_after() - cut_off_after, &mut quorum).await;
         if waited.is_err() {
-            if self.settings().disconnect_when_cut_off {
-                self.strand_clients(first_later_id);
-            }
+            self.strand_clients(first_later_id, "this node reaches no majority");
             drop(quorum.await);
-            for client in self.clients().values() {
-                client.reliance.is_stranded.store(false, SeqCst);
-            }
+            self.release_clients();
         }
         self.is_cut_off.store(false, SeqCst);
     }
 
-    fn strand_clients(&self, first_later_id: u64) {
+    fn release_clients(&self) {
+        for client in self.clients().values() {
+            client.reliance.is_stranded.store(false, SeqCst);
+        }
+    }
+
+    fn strand_clients(&self, first_later_id: u64, reason: &str) {
+        if !self.settings().disconnect_when_cut_off {
+            return;
+        }
         let mut closed = 0;
         for (_, client) in self.clients().range(..first_later_id) {
             client.reliance.is_stranded.store(true, SeqCst);
@@ -109,8 +130,7 @@ impl<S: Host> Shared<S> {
         if closed > 0 {
             tracing::warn!(
                 connections = closed,
-                "this node reaches no majority; closing client connections so that they move to \
-                 another node"
+                "{reason}; closing client connections so that they move to another node"
             );
         }
     }

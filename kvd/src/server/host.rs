@@ -13,6 +13,7 @@ use super::proposed::Proposed;
 use crate::access::Access;
 use crate::config::Values;
 use crate::metrics::Metrics;
+use crate::metrics::status::Hang;
 use crate::node::{
     ConfigLimits, JoinRequest, MemberStatus, Node, ReadLevel, Reading, ReplySpool, Status,
 };
@@ -59,6 +60,8 @@ pub trait Host: Clone + Send + Sync + 'static {
 
     /// The node's state.
     fn status(&self) -> Status;
+    /// The call to the node's disk that hangs, if there is one.
+    fn hang(&self) -> Option<Hang>;
     /// The node's status with the leader's view of the members. Waits up to `hold` for a leader.
     fn topology(&self, hold: Duration) -> impl Future<Output = Result<Status, Reply>> + Send;
     /// The members that the leader cannot reach; `None` if it does not answer.
@@ -236,6 +239,10 @@ impl Host for Node {
 
     fn status(&self) -> Status {
         Node::status(self)
+    }
+
+    fn hang(&self) -> Option<Hang> {
+        Node::hang(self)
     }
 
     async fn topology(&self, hold: Duration) -> Result<Status, Reply> {

@@ -44,7 +44,11 @@ pub(crate) fn run(node_config: NodeConfig) -> Result<(), Failed> {
         .enable_all()
         .build()
         .map_err(Failed::no_thread)?;
-    let raft_runtime = raft_runtime()?;
+    let raft_runtime = own_thread("kvd-raft")?;
+    // openraft's first histogram takes about 50 ms to set up. Overlap that with reading the log.
+    kvd::env::spawn_on(&raft_runtime, async {
+        drop(base2histogram::Histogram::<()>::new())
+    });
     let served = serve(node_config, auth, io_runtime.handle(), raft_runtime);
     // Everything is closed, so reads that are still running can be abandoned.
     io_runtime.shutdown_background();
@@ -128,6 +132,7 @@ fn serve(
         env: env.clone(),
         raft_runtime,
         io_runtime: io_runtime.clone(),
+        watchdog_runtime: own_thread("kvd-watchdog")?,
         scope: NodeScope::new(env.random.clone(), false),
         open_engine,
         open_log: Arc::new(LogStore::open),
@@ -161,8 +166,8 @@ fn serve(
     })
 }
 
-/// A dedicated thread for Raft, so that no other work delays it. Nothing on it may block.
-fn raft_runtime() -> Result<tokio::runtime::Handle, Failed> {
+/// A runtime on a dedicated thread, so that no other work delays it.
+fn own_thread(name: &str) -> Result<tokio::runtime::Handle, Failed> {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()
@@ -173,13 +178,8 @@ fn raft_runtime() -> Result<tokio::runtime::Handle, Failed> {
         reason = "the process's own thread, for a runtime"
     )]
     std::thread::Builder::new()
-        .name("kvd-raft".to_owned())
-        .spawn(move || {
-            // openraft's first histogram takes about 50 ms to set up. Overlap that with reading the
-            // log.
-            drop(base2histogram::Histogram::<()>::new());
-            runtime.block_on(std::future::pending::<()>());
-        })
+        .name(name.to_owned())
+        .spawn(move || runtime.block_on(std::future::pending::<()>()))
         .map_err(Failed::no_thread)?;
     Ok(handle)
 }

@@ -25,8 +25,9 @@ const ALIASES: &[(&str, &str)] = &[
         "slowlog-log-slower-than",
     ),
     ("commandlog-slow-execution-max-len", "slowlog-max-len"),
-    // As a shorthand it would contradict the newer name, where Redis takes the later line.
+    // As shorthands these would contradict the newer name, where Redis takes the later line.
     ("lua-time-limit", "busy-reply-threshold"),
+    ("slave-priority", "replica-priority"),
 ];
 
 /// Every write is in the Raft log before its reply, and the engine has its own files.

@@ -46,7 +46,7 @@ const REMARKS: &[Remark] = &[
     (
         "cluster-replica-no-failover cluster-slave-no-failover",
         &["no"],
-        NEVER_LEADS,
+        "does not keep this node from leading: set `replica-priority 0`, or add it as a learner",
     ),
     (
         "cluster-allow-reads-when-down",
@@ -85,14 +85,8 @@ const REMARKS: &[Remark] = &[
     ),
 ];
 
-const NEVER_LEADS: &str =
-    "does not keep this node from leading: add it to the cluster as a learner";
-
 /// A sentence about the directive, if this lower-case value asks for something that kvd does not do.
 pub(super) fn remark(name: &str, value: &str) -> Option<String> {
-    if matches!(name, "replica-priority" | "slave-priority") && value == "0" {
-        return Some(format!("{name} 0 {NEVER_LEADS}"));
-    }
     let is_named = |names: &str| names.split(' ').any(|known| known == name);
     let (_, idle, text) = REMARKS.iter().find(|(names, ..)| is_named(names))?;
     (!idle.contains(&value)).then(|| format!("{name} {text}"))

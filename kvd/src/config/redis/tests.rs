@@ -376,7 +376,6 @@ fn the_notice_says_what_replaces_an_effect_that_users_rely_on() {
     for (line, idle, remedy) in [
         ("dbfilename dump.rdb", "hz 1", "`kvd export FILE`"),
         ("save 60 1", "save \"\"", "`backup-interval`"),
-        ("replica-priority 0", "replica-priority 100", "learner"),
         (
             "replica-announce-ip a",
             "replica-announce-port 0",

@@ -1,8 +1,10 @@
 //! A node's Raft instance, log and state machine. They live from the opening of the data directory
 //! until the node stops or joins another cluster. The parts sit above it, and it knows none of them.
 
+pub(super) mod fitness;
 mod status;
 mod transfer;
+pub(super) mod vitals;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -20,7 +22,9 @@ use openraft::type_config::async_runtime::watch::WatchReceiver as _;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout_at};
 
+use self::fitness::Willingness;
 pub(super) use self::transfer::CAUGHT_UP_LAG_MAX;
+use self::vitals::{Sidelined, Vitals};
 use super::disk::DiskGuard;
 use super::peer::{Request, Response};
 use super::setup::OnFatal;
@@ -80,6 +84,8 @@ pub(super) struct Core {
     /// Routes incoming Raft messages to this node's Raft.
     pub(super) slot: RaftSlot,
     pub(super) disk: Arc<DiskGuard>,
+    pub(super) vitals: Vitals,
+    pub(super) willingness: Arc<Willingness>,
     /// The commit index at startup. Local reads wait until it is applied.
     pub(super) recover_to: u64,
     pub(super) recovered: AtomicBool,
@@ -145,6 +151,13 @@ impl Core {
         matches!(&configs[..], [voters] if voters.contains(&id))
     }
 
+    /// Whether the members that `counts` accepts are a majority of each set of voters.
+    pub(super) fn is_majority(&self, counts: impl Fn(NodeId) -> bool) -> bool {
+        let membership = self.raft_state.borrow_watched().membership_config.clone();
+        let mut configs = membership.get_joint_config().iter();
+        configs.all(|voters| voters.iter().filter(|id| counts(**id)).count() > voters.len() / 2)
+    }
+
     /// The number of voter sets: two during joint consensus.
     pub(super) fn configurations(&self) -> usize {
         let raft_state = self.raft_state.borrow_watched();
@@ -177,38 +190,61 @@ impl Core {
                 (false, true) => 0,
             });
             self.machine.apply_in_place(alone);
-            let now = {
-                let metrics = metrics.borrow_watched();
-                let term = metrics.vote.leader_id.term;
-                match metrics.current_leader {
-                    Some(id) if id == self.id && metrics.state == ServerState::Leader => {
-                        Leadership::Mine { term }
-                    }
-                    Some(id) if id != self.id => match metrics.membership_config.get_node(&id) {
-                        Some(member) => Leadership::Other {
-                            term,
-                            id,
-                            member: member.clone(),
-                        },
-                        None => Leadership::Nobody,
-                    },
-                    _ => Leadership::Nobody,
-                }
-            };
-            self.leadership.send_if_modified(|before| {
-                let changed = *before != now;
-                if changed {
-                    log_change(&now);
-                    *before = now;
-                }
-                changed
-            });
+            self.publish_leadership();
             on_change();
             if metrics.changed().await.is_err() {
                 self.leadership.send_replace(Leadership::Nobody);
                 return;
             }
         }
+    }
+
+    fn publish_leadership(&self) {
+        // Computed under the channel's lock, since the watchdog publishes too.
+        self.leadership.send_if_modified(|before| {
+            let now = self.named_leader();
+            let changed = *before != now;
+            if changed {
+                log_change(&now);
+                *before = now;
+            }
+            changed
+        });
+    }
+
+    fn named_leader(&self) -> Leadership {
+        let sidelined = self.vitals.sidelined();
+        let metrics = self.raft_state.borrow_watched();
+        let by_raft = metrics
+            .current_leader
+            .map(|id| (metrics.vote.leader_id.term, id));
+        match sidelined.map_or(by_raft, |it| it.leader) {
+            Some((term, id)) if id == self.id && metrics.state == ServerState::Leader => {
+                Leadership::Mine { term }
+            }
+            Some((term, id)) if id != self.id => match metrics.membership_config.get_node(&id) {
+                Some(member) => Leadership::Other {
+                    term,
+                    id,
+                    member: member.clone(),
+                },
+                None => Leadership::Nobody,
+            },
+            _ => Leadership::Nobody,
+        }
+    }
+
+    /// The term, if Raft takes this node for the leader. A sidelined member may still be that.
+    pub(super) fn term_led_by_raft(&self) -> Option<u64> {
+        let metrics = self.raft_state.borrow_watched();
+        let term = metrics.vote.leader_id.term;
+        (metrics.state == ServerState::Leader && self.log.standing().term() == term).then_some(term)
+    }
+
+    pub(super) fn set_sidelined(&self, sidelined: Option<Sidelined>) {
+        self.vitals.set_sidelined(sidelined);
+        self.log.standing().set_sidelined(sidelined.is_some());
+        self.publish_leadership();
     }
 
     /// Sends a request to another member.
@@ -317,7 +353,7 @@ impl Core {
         self.machine.is_in_long_apply(self.script_wait_max())
     }
 
-    /// The longest round trip that leaves a vote time for its fsync within the election timeout.
+    /// The longest round trip that lets a heartbeat's answer arrive within the election timeout.
     pub(super) fn round_trip_max(&self) -> Duration {
         self.settings.election_timeout * 3 / 4
     }

@@ -20,10 +20,12 @@ use crate::raft::{Member, NodeId, TypeConfig};
 const LOOK_AGAIN_AFTER: Duration = Duration::from_millis(20);
 
 impl Core {
-    /// Whether the leader of `term`, another node, has been heard recently.
+    /// Whether the leader of `term`, another node, has been heard recently. A sidelined member names
+    /// only a leader that answers its watchdog.
     fn hears_leader(&self, term: u64) -> bool {
         let heard = self.slot.heard(term);
         heard.is_some_and(|at| at.elapsed() <= self.leader_lease())
+            || self.vitals.sidelined().is_some()
     }
 
     /// The leader, if that is another node and was heard recently.
@@ -41,6 +43,9 @@ impl Core {
     /// The leader according to Raft, if it was heard recently. If it is this node, a quorum must
     /// have responded recently.
     fn leader(&self, metrics: &RaftMetrics<TypeConfig>) -> Option<NodeId> {
+        if let Some(sidelined) = self.vitals.sidelined() {
+            return sidelined.leader.map(|(_, id)| id);
+        }
         let leader = metrics.current_leader?;
         let leads = if leader == self.id {
             let acked = metrics.last_quorum_acked.as_ref();
@@ -57,7 +62,8 @@ impl Core {
         let membership = metrics.membership_config.membership();
         let voters: Vec<NodeId> = membership.voter_ids().collect();
         let leader = self.leader(&metrics);
-        let leads = metrics.state == ServerState::Leader;
+        let sidelined = self.vitals.sidelined();
+        let leads = metrics.state == ServerState::Leader && sidelined.is_none();
         let members: Vec<MemberStatus> = membership
             .nodes()
             .map(|(id, member)| {
@@ -69,7 +75,8 @@ impl Core {
                     .map(|heard| heard.elapsed());
                 let connected = self.peers.connected_for(*id, &member.raft_addr);
                 let is_down = match (*id == self.id, leads) {
-                    (true, _) => false,
+                    (true, _) => sidelined.is_some(),
+                    _ if self.vitals.hang_of(*id).is_some_and(|hang| hang.sidelined) => true,
                     // A new leader has no acknowledgements yet.
                     (false, true) => {
                         heard.map_or(connected.is_none(), |heard| heard > 2 * self.peer_timeout())
@@ -94,7 +101,7 @@ impl Core {
             .collect();
         let role = match metrics.state {
             // Raft lets a leader without a majority keep its state until it hears of a successor.
-            ServerState::Leader if leader.is_some() => Role::Leader,
+            ServerState::Leader if leader == Some(self.id) => Role::Leader,
             _ if !members.iter().any(|member| member.id == self.id) => Role::Outside,
             _ if voters.contains(&self.id) => Role::Follower,
             _ => Role::Learner,
@@ -109,7 +116,9 @@ impl Core {
             member,
             role,
             leader,
-            term: metrics.current_term,
+            term: sidelined
+                .and_then(|it| it.leader)
+                .map_or(metrics.current_term, |(term, _)| term),
             members,
             last_log: metrics.last_log_index.unwrap_or(0),
             committed: metrics.cluster_committed.as_ref().map_or(0, |id| id.index),

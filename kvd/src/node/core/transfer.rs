@@ -5,6 +5,7 @@ use std::time::Duration;
 use kvd_core::crash_point;
 use tokio::time::{Instant, sleep, timeout};
 
+use super::fitness::{Fitness, Survey};
 use super::{Core, Leadership};
 use crate::raft::NodeId;
 
@@ -12,6 +13,9 @@ use crate::raft::NodeId;
 pub(in crate::node) const CAUGHT_UP_LAG_MAX: u64 = 1024;
 
 const RETRY_AFTER: Duration = Duration::from_millis(50);
+
+/// A member that takes longer to report its fitness is the last choice.
+const SURVEY_TIME: Duration = Duration::from_millis(250);
 
 impl Core {
     /// Transfers leadership to another member, if this one leads and there is one.
@@ -26,10 +30,14 @@ impl Core {
 
     /// Transfers leadership to a member that holds nearly the whole log and was heard recently.
     pub(in crate::node) async fn hand_over(&self, to: Option<NodeId>) -> Result<(), String> {
+        let survey = match to {
+            Some(_) => Survey::new(),
+            None => self.survey(&self.peers, Instant::now() + SURVEY_TIME).await,
+        };
         // A new leader does not know its followers' progress yet.
         let deadline = Instant::now() + self.peer_timeout();
         let next = loop {
-            match self.successor(to) {
+            match self.successor(&survey, |id| to.is_none_or(|to| to == id)) {
                 Some(next) => break next,
                 None if Instant::now() < deadline => sleep(RETRY_AFTER).await,
                 None => {
@@ -60,18 +68,28 @@ impl Core {
         }
     }
 
-    /// The most suitable next leader, or `to` if it is eligible.
-    fn successor(&self, to: Option<NodeId>) -> Option<NodeId> {
+    /// The most suitable next leader among the `eligible` voters that have caught up. Its disk
+    /// counts first, then its priority, then its log.
+    pub(in crate::node) fn successor(
+        &self,
+        survey: &Survey,
+        eligible: impl Fn(NodeId) -> bool,
+    ) -> Option<NodeId> {
         let status = self.status();
         let recent_ms = self.peer_timeout().as_millis() as u64;
         let candidates = status
             .members
             .iter()
             .filter(|member| member.voter && member.id != self.id)
-            .filter(|member| to.is_none_or(|to| to == member.id))
+            .filter(|member| eligible(member.id) && !member.is_down)
             .filter(|member| member.heard_ms.is_some_and(|ms| ms < recent_ms))
             .filter_map(|member| Some((member.matched?, member.id)))
             .filter(|(matched, _)| matched + CAUGHT_UP_LAG_MAX >= status.last_log);
-        candidates.max().map(|(_, id)| id)
+        let rank = |fitness: &Fitness| {
+            let is_quick = !survey.values().any(|other| fitness.is_slower_than(other));
+            (!fitness.is_impaired, is_quick, !fitness.declines)
+        };
+        let best = candidates.max_by_key(|(matched, id)| (survey.get(id).map(rank), *matched));
+        best.map(|(_, id)| id)
     }
 }

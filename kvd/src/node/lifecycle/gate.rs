@@ -7,6 +7,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::Lifecycle;
+use crate::env::BoxFuture;
 use crate::node::membership::feature_level::offered;
 use crate::raft::snapshot::spool::{SnapshotMeta, SnapshotSink, SpoolWriter};
 use crate::raft::transport::{ConnKind, Hello, Refusal, RefusalCode, Welcome};
@@ -90,9 +91,6 @@ impl transport::Gate for PeerGate {
                 ),
             );
         }
-        if hello.sender.cluster == own.cluster {
-            self.note(&hello.sender)?;
-        }
         let lacking = *self.lacking();
         if let Some((bytes, since)) = lacking
             && hello.kind == ConnKind::Snapshot
@@ -120,7 +118,11 @@ impl transport::Gate for PeerGate {
                 ),
             ));
         }
-        self.note(welcome)
+        Ok(())
+    }
+
+    fn record<'a>(&'a self, peer: &'a transport::Identity) -> BoxFuture<'a, Result<(), Refusal>> {
+        Box::pin(self.note(peer))
     }
 
     fn moved_to(&self, peer: NodeId) -> Option<String> {
@@ -165,9 +167,15 @@ impl transport::Gate for PeerGate {
 
 impl PeerGate {
     /// Records a peer's incarnation, and refuses a peer whose history lacks the one last seen here.
-    fn note(&self, peer: &transport::Identity) -> Result<(), Refusal> {
-        let mut dir = self.lifecycle.resources.dir.lock();
-        match dir.note_peer(peer.node, &peer.incarnations) {
+    async fn note(&self, peer: &transport::Identity) -> Result<(), Refusal> {
+        let (dir, workers) = (
+            &self.lifecycle.resources.dir,
+            &*self.lifecycle.setup.env.workers,
+        );
+        if peer.cluster != dir.identity().cluster {
+            return Ok(());
+        }
+        match dir.note_peer(workers, peer.node, &peer.incarnations).await {
             Ok(Ok(())) => Ok(()),
             Ok(Err(seen)) => Err(Refusal::new(
                 RefusalCode::Incarnation,
@@ -178,7 +186,7 @@ impl PeerGate {
                     peer.name, seen.number, peer.name
                 ),
             )),
-            Err(error) => Err(Refusal::new(RefusalCode::Other, error.to_string())),
+            Err(error) => Err(Refusal::new(RefusalCode::Other, error)),
         }
     }
 }

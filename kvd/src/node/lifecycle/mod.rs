@@ -62,6 +62,7 @@ impl Lifecycle {
                 scope: parts.scope,
                 raft_runtime: parts.raft_runtime,
                 io_runtime: parts.io_runtime,
+                watchdog_runtime: parts.watchdog_runtime,
                 auth: parts.auth,
                 fatal: parts.fatal,
             },
@@ -173,7 +174,7 @@ impl Lifecycle {
             if let Some(reason) = self.fence.reason() {
                 return Reply::error(format!("NOCLUSTER {reason}"));
             }
-            match self.resources.dir.lock().identity().stage {
+            match self.identity().stage {
                 Stage::Removed => outcome::removed(),
                 _ => outcome::no_cluster(),
             }

@@ -179,6 +179,8 @@ impl Opener {
             peers: requests,
             slot,
             disk: resources.disk.clone(),
+            vitals: Default::default(),
+            willingness: resources.willingness.clone(),
             recover_to,
             recovered: AtomicBool::new(false),
             leadership: watch::Sender::new(Leadership::Nobody),

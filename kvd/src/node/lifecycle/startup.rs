@@ -21,31 +21,58 @@ use crate::node::peer::greeting::Greeter;
 use crate::node::services::Services;
 use crate::node::upkeep::maintain::Maintenance;
 use crate::node::upkeep::merge::Merger;
+use crate::node::watchdog::{Landmarks, Watchdog};
 use crate::node::write::Proposer;
 use crate::raft::apply::state_machine;
+use crate::raft::transport;
 
 /// How long a new single-node cluster may take to elect itself, which needs a few disk syncs.
 const BOOTSTRAP_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// How long a call to the disk may keep a member from stopping.
+const STOP_PATIENCE: Duration = Duration::from_secs(10);
 
 /// A member with its tasks.
 pub(super) struct Running {
     pub(super) services: Arc<Services>,
     tasks: Vec<AbortHandle>,
+    /// It outlasts the other tasks, since a stop needs the disk too.
+    observer: AbortHandle,
 }
 
 impl Drop for Running {
     fn drop(&mut self) {
+        self.observer.abort();
         // Pending reply callbacks may hold the core.
         self.services.core.machine.abandon();
     }
 }
 
 impl Running {
-    /// Stops Raft and releases log and engine.
+    /// Stops Raft and releases log and engine. If the disk hangs, it ends the process instead.
     pub(super) async fn end(self) -> io::Result<()> {
         for task in &self.tasks {
             task.abort();
         }
+        let core = &self.services.core;
+        let mut closed = std::pin::pin!(self.close());
+        loop {
+            if let Ok(result) = timeout(STOP_PATIENCE / 10, &mut closed).await {
+                return result;
+            }
+            if let Some(hang) = core
+                .vitals
+                .hang()
+                .filter(|it| it.has_blocked_for(STOP_PATIENCE))
+            {
+                let reason = format!("the disk hangs: {hang}");
+                (core.fatal)(crate::exit_code::IO, &reason);
+                return Err(io::Error::other(reason));
+            }
+        }
+    }
+
+    async fn close(&self) -> io::Result<()> {
         if let Err(error) = self.services.core.raft.shutdown().await {
             tracing::warn!(%error, "raft did not end cleanly");
         }
@@ -142,7 +169,12 @@ impl Lifecycle {
         identity: &Identity,
     ) -> Result<Running, StartError> {
         let core = &services.core;
-        self.slot.set(Some(Arc::new(core.raft.clone())));
+        let watchdog = Arc::new(self.watchdog(core)?);
+        self.slot.set(Some(Arc::new(transport::PatientPort {
+            raft: Arc::new(core.raft.clone()),
+            standing: core.log.standing().clone(),
+            heartbeat_patience: core.settings.election_timeout / 8,
+        })));
         if identity.stage == Stage::Founding {
             self.initialize(core).await?;
         } else if core.members().len() == 1 {
@@ -181,7 +213,26 @@ impl Lifecycle {
             }
         }
         tasks.push(self.spawn(services.levels.clone().run()));
-        Ok(Running { services, tasks })
+        let (scope, runtime) = (&self.setup.scope, &self.setup.watchdog_runtime);
+        tasks.push(
+            scope
+                .spawn_on(runtime, watchdog.clone().act())
+                .abort_handle(),
+        );
+        let observer = scope.spawn_on(runtime, watchdog.observe()).abort_handle();
+        Ok(Running {
+            services,
+            tasks,
+            observer,
+        })
+    }
+
+    fn watchdog(self: &Arc<Self>, core: &Arc<Core>) -> io::Result<Watchdog> {
+        let mut context = self.context(self.gate());
+        Arc::make_mut(&mut context).io = self.setup.watchdog_runtime.clone();
+        let landmarks = Landmarks::of(&self.resources.dir.lock())?;
+        let peers = transport::RequestClient::new(context);
+        Ok(Watchdog::new(core.clone(), peers, landmarks))
     }
 
     /// Gives a new cluster its first membership, and waits until this node leads it.
@@ -246,9 +297,7 @@ impl Lifecycle {
 
     /// Greets the other members, until one says that this node was removed.
     async fn greet(self: Arc<Self>, greeter: Arc<Greeter>) {
-        greeter
-            .run(|| self.resources.dir.lock().identity().member)
-            .await;
+        greeter.run(|| self.identity().member).await;
         // Spawned, because handling the removal stops the current task too.
         crate::env::spawn(async move { self.removed().await });
     }
@@ -257,8 +306,7 @@ impl Lifecycle {
     async fn announce(self: Arc<Self>, announcer: Arc<Announcer>) {
         let now = self.setup.settings.addresses();
         let before: Vec<Addresses> = {
-            let dir = self.resources.dir.lock();
-            let identity = dir.identity();
+            let identity = self.identity();
             { identity.addresses.iter().chain(&identity.told) }
                 .cloned()
                 .collect()

@@ -17,6 +17,7 @@ use kvd_core::resp::Reply;
 use kvd_core::storage::Limits;
 
 use super::types::JoinRequest;
+use crate::metrics::status::Hang;
 use crate::raft::codec::{Malformed, Reader, put_list};
 use crate::raft::entry::Group;
 use crate::raft::reply_codec::{put_reply, read_reply};
@@ -33,6 +34,9 @@ pub(super) enum Request {
     Stand { term: u64 },
     /// Asks for the member's part of the cluster status.
     Status,
+    /// Reports that the sender's disk hangs, or no longer does. The sender may be unable to answer
+    /// requests meanwhile.
+    Hang(Option<Hang>),
     /// Adds a member.
     Join(JoinRequest),
     /// Removes a member.
@@ -143,6 +147,7 @@ const KILL_SCRIPT: u8 = 21;
 const FETCH_USERS: u8 = 26;
 const PUSH_USERS: u8 = 27;
 const SHARD: u8 = 30;
+const HANG: u8 = 31;
 
 /// [`Request::Status`] travels as a `Stand` for this term. Release 0.1.0 answers that quietly, but
 /// logs a warning for each request of an unknown kind.
@@ -202,6 +207,11 @@ impl Request {
                 out.push(ADOPT);
                 out.extend_from_slice(&cluster.to_le_bytes());
                 codec::put_text(&mut out, name);
+            }
+            Request::Hang(hang) => {
+                out.push(HANG);
+                let json = serde_json::to_vec(hang).expect("plain data serializes");
+                codec::put_blob(&mut out, &json);
             }
             Request::Limits => out.push(LIMITS),
             Request::Publish { messages } => {
@@ -278,6 +288,9 @@ impl Request {
                     name: r.text("request")?,
                 }
             }
+            HANG => Request::Hang(
+                serde_json::from_slice(&r.blob("request")?).or(Err(Malformed("request")))?,
+            ),
             LIMITS => Request::Limits,
             PUBLISH => {
                 let messages = r.list("request", |r| {

@@ -142,6 +142,13 @@ impl Barrier {
     }
 
     async fn read_linearizable(&self) -> Result<Reading, Reply> {
+        // The barrier's task may be blocked too.
+        while let Some(hang) = self.core.vitals.hang().filter(|hang| hang.sidelined) {
+            if hang.has_blocked_for(self.core.settings.hold) {
+                return Err(outcome::disk_hangs());
+            }
+            sleep(RETRY_AFTER).await;
+        }
         if let Some(point) = self.point_alone().await {
             let deadline = Instant::now() + self.core.settings.hold;
             let applied = self.core.readable(point.index, deadline).await;

@@ -91,7 +91,10 @@ pub(in crate::node) fn backend_info(
     if let Some(costs) = engine.costs() {
         of_costs(costs, &mut line);
     }
-    of_properties(&*engine, &mut line);
+    // An engine may read its files for these.
+    if core.vitals.hang().is_none() {
+        of_properties(&*engine, &mut line);
+    }
     lines
 }
 

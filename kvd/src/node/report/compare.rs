@@ -26,7 +26,7 @@ const RETRY_AFTER: Duration = Duration::from_millis(100);
 
 /// Compares all members' contents at one entry. The reply has the index, the verdict, and each
 /// member's name with its digest or an error.
-pub(in crate::node) async fn compare(core: &Arc<Core>, proposer: &Proposer) -> Reply {
+pub(in crate::node) async fn compare(core: &Arc<Core>, proposer: &Arc<Proposer>) -> Reply {
     let mut group = GroupBuilder::internal();
     group.command(&[META_DIGEST]);
     let index = match proposer.propose(group.finish()).await {

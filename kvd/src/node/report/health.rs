@@ -18,8 +18,9 @@ use crate::data_dir::Identity;
 use crate::metrics::health::reaches_majority;
 use crate::metrics::shards::ShardsStatus;
 use crate::metrics::status::{
-    ClusterStatus, Commands, Details, Disk, Election, Health, Member, Role,
+    ClusterStatus, Commands, Details, Disk, Election, Hang, Health, Member, Role,
 };
+use crate::node::core::fitness::Fitness;
 use crate::node::core::{Core, Leadership};
 use crate::node::peer::Response;
 use crate::node::peer::status::{ask_status, deadline};
@@ -37,6 +38,7 @@ const ELECTIONS_KEPT: usize = 10;
 struct Report {
     details: Details,
     committed: u64,
+    fitness: Fitness,
     /// From the leader: the last entry that each member holds.
     matched: BTreeMap<NodeId, u64>,
     elections: VecDeque<Election>,
@@ -89,6 +91,10 @@ impl Reporter {
 
     /// Checks that a linearizable read would succeed now. The error reveals no names or addresses.
     pub(in crate::node) async fn check_ready(&self) -> Result<(), &'static str> {
+        let is_hung = |hang: Hang| hang.sidelined || hang.has_blocked_for(self.core.settings.hold);
+        if self.core.vitals.hang().is_some_and(is_hung) {
+            return Err("the disk hangs");
+        }
         self.core.status().leader.ok_or("no quorum")?;
         let deadline = deadline(&self.core);
         let round = timeout_at(deadline, self.barrier.round()).await;
@@ -143,7 +149,10 @@ impl Reporter {
             let details = report
                 .as_ref()
                 .map(|report| report.details.clone())
-                .unwrap_or_default();
+                .unwrap_or_else(|| Details {
+                    disk_hang: self.core.vitals.hang_of(member.id),
+                    ..Details::default()
+                });
             let matched = known().filter_map(|report| report.matched.get(&member.id));
             let position = details.applied_index.or(matched.max().copied());
             Member {
@@ -199,7 +208,9 @@ impl Reporter {
         let engine = self.core.machine.store().engine();
         let [read, write, other] = clients.latencies().map(|(_, kind)| kind.buckets.to_vec());
         let members = status.members.iter();
+        let fitness = self.core.fitness();
         Report {
+            fitness,
             details: Details {
                 version: Some(env!("CARGO_PKG_VERSION").to_owned()),
                 engine: Some(engine.name().to_owned()),
@@ -219,6 +230,8 @@ impl Reporter {
                     .expect("no panic while held")
                     .clone(),
                 throttling: Some(throttling(&self.core.machine)),
+                log_sync_ms: fitness.sync_ms,
+                disk_hang: self.core.vitals.hang(),
                 gauges: *clients.gauges.lock().expect("no panic while held"),
             },
             committed: status.committed.max(status.applied),

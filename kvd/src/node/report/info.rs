@@ -110,7 +110,21 @@ pub(in crate::node) fn raft_info(
 
 /// The lines that a member adds.
 pub(in crate::node) fn member_info(core: &Core, levels: &Levels) -> Vec<(String, String)> {
+    let hang = core.vitals.hang();
+    let hang_ms = hang.as_ref().map_or(0, |hang| hang.ms);
     let own = [
+        (
+            "raft_disk_hang_seconds",
+            format!("{:.1}", hang_ms as f64 / 1e3),
+        ),
+        (
+            "raft_disk_hang_call",
+            hang.map(|hang| hang.call).unwrap_or_default(),
+        ),
+        (
+            "raft_sidelined",
+            u8::from(core.vitals.sidelined().is_some()).to_string(),
+        ),
         ("raft_feature_level", core.feature_level().to_string()),
         ("raft_feature_level_supported", FEATURE_LEVEL.to_string()),
         (

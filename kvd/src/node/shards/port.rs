@@ -12,7 +12,8 @@ use super::link::Call;
 use super::{Mover, Outcome, RETRY_AFTER, ShardNode, refusal};
 use crate::node::core::{AskError, Core};
 use crate::node::peer::Response;
-use crate::node::setup::{NodeMetrics, SharedDir};
+use crate::node::setup::NodeMetrics;
+use crate::node::shared_dir::SharedDir;
 use crate::outcome;
 
 /// How long a follower waits for its leader's reply. The transport detects a dead leader sooner.

@@ -242,7 +242,11 @@ impl Proposer {
     }
 
     /// Boxed, because `forward` leads here.
-    fn forward_alone(self: &Arc<Self>, leader: Arc<Leader>, job: Job) -> BoxFuture<'static, ()> {
+    pub(super) fn forward_alone(
+        self: &Arc<Self>,
+        leader: Arc<Leader>,
+        job: Job,
+    ) -> BoxFuture<'static, ()> {
         Box::pin(self.clone().forward(leader, vec![job], None))
     }
 }

@@ -320,9 +320,15 @@ fn drop_given_up(queue: &mut VecDeque<Job>) {
 
 impl Proposer {
     /// Proposes a client's batch and waits for its outcome, for a bounded time.
-    pub(super) async fn propose(&self, group: Group) -> Result<Written, Reply> {
+    pub(super) async fn propose(self: &Arc<Self>, group: Group) -> Result<Written, Reply> {
         let (job, outcome) = Job::new(group, self.core.settings.hold);
-        self.push(job);
+        match self.core.vitals.sidelined().map(|_| self.core.leadership()) {
+            // The queue's task may be blocked with the Raft thread.
+            Some(Leadership::Other { term, id, member }) => {
+                env::spawn(self.forward_alone(Arc::new(Leader { term, id, member }), job));
+            }
+            _ => self.push(job),
+        }
         match outcome.await {
             Ok(Outcome::Rejected(error)) => Err(error),
             Ok(Outcome::Done(written)) => Ok(written),

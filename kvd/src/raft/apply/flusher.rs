@@ -182,6 +182,10 @@ impl Flusher {
         self.stalls.report()
     }
 
+    pub(super) fn is_throttled(&self) -> bool {
+        self.stalls.is_running()
+    }
+
     pub(super) fn is_checkpointing(&self) -> bool {
         self.checkpointing.load(Ordering::Acquire)
     }

@@ -61,6 +61,10 @@ impl Stalls {
         Stall(self)
     }
 
+    pub(super) fn is_running(&self) -> bool {
+        self.current().0.running.is_some()
+    }
+
     /// Includes a wait that has not ended.
     pub(super) fn report(&self) -> Stalled {
         let (state, uptime) = self.current();

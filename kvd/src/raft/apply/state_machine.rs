@@ -27,7 +27,7 @@ use super::progress::Shared;
 pub use super::progress::{Observer, Progress};
 pub use super::recovery::recover;
 use super::stalls::Stalled;
-use crate::env::{BoxFuture, Env, Worker};
+use crate::env::{self, BoxFuture, Env, Worker, Workers};
 use crate::raft::log::{Hold, LogStore};
 use crate::raft::snapshot::spool::{SnapshotData, SnapshotMeta, SnapshotSource, Spool};
 use crate::raft::snapshot::{SnapshotDir, meta_of};
@@ -54,6 +54,7 @@ pub struct StateMachine {
 struct Inner {
     store: Arc<Store>,
     log: LogStore,
+    workers: Arc<dyn Workers>,
     apply: Worker<Job>,
     flusher: Flusher,
     snapshots: Worker<SnapshotJob>,
@@ -146,6 +147,7 @@ impl StateMachine {
             inner: Arc::new(Inner {
                 store,
                 log,
+                workers: env.workers.clone(),
                 apply,
                 flusher,
                 snapshots,
@@ -340,6 +342,11 @@ impl StateMachine {
         self.inner.flusher.stalled()
     }
 
+    /// Whether the next entries wait for the engine now.
+    pub(crate) fn is_throttled(&self) -> bool {
+        self.inner.flusher.is_throttled()
+    }
+
     /// Whether a checkpoint is running. Its [durable position](Self::durable) is set before it ends.
     pub(crate) fn is_checkpointing(&self) -> bool {
         self.inner.flusher.is_checkpointing()
@@ -362,7 +369,9 @@ impl StateMachine {
         let log = self.inner.log.stats();
         let reached = log.last_index.max(log.purged_index);
         let durable = self.durable().map_or(0, |position| position.index());
-        let mut old = self.inner.dir.complete()?;
+        let (workers, dir) = (&*self.inner.workers, self.inner.dir.clone());
+        let listed = env::blocking(workers, move || dir.complete()).await;
+        let mut old = listed.ok_or_else(ended)??;
         old.retain(|(index, _)| *index <= reached && *index <= durable);
         if old.is_empty() {
             return Ok(());
@@ -371,7 +380,8 @@ impl StateMachine {
         self.inner.log.sync().await?;
         for (_, path) in old {
             crash_point!("retire_before");
-            std::fs::remove_file(path)?;
+            let removed = env::blocking(workers, move || std::fs::remove_file(path)).await;
+            removed.ok_or_else(ended)??;
             crash_point!("retire_after");
         }
         Ok(())

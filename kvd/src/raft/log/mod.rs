@@ -40,6 +40,7 @@ pub use restart::{RestartError, RestartState, check_restart};
 pub use scan::fuzz_log;
 pub use scan::{Record, Scan, scan};
 pub(crate) use scan::{Scanned, scan_of};
+pub(crate) use store::CHUNKS;
 pub use store::{LogStats, LogStore, OnFatal};
 
 /// The most chunk files that a log with this purge threshold keeps open, while it is held for a

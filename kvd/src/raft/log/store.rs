@@ -1,5 +1,6 @@
 //! openraft's log storage over a journal.
 
+mod activity;
 mod group_commit;
 
 use std::collections::{BTreeMap, VecDeque};
@@ -18,6 +19,7 @@ use openraft::storage::{IOFlushed, LogState, RaftLogReader, RaftLogStorage};
 use tokio::sync::{oneshot, watch};
 use tokio::time::Instant;
 
+use self::activity::{LogActivity, SharedActivity};
 use super::files::FileJournal;
 use super::format::{self, Identity, OpenError};
 use super::hold::{Hold, Holds};
@@ -38,7 +40,7 @@ pub(super) const READ_BYTES_MAX: usize = 1 << 20;
 const SYNCED_IN_PLACE_WITHIN: Duration = Duration::from_millis(4);
 
 /// The folder with the chunks, beside the `FORMAT` file.
-pub(super) const CHUNKS: &str = "chunks";
+pub(crate) const CHUNKS: &str = "chunks";
 
 /// Called once when the log fails, with a one-line description.
 pub type OnFatal = Arc<dyn Fn(&str) + Send + Sync>;
@@ -51,6 +53,9 @@ pub struct LogStore {
 
 struct Inner {
     journal: RwLock<Box<dyn Journal>>,
+    /// A copy of the journal's state and size. A read from a hung disk holds the journal's lock.
+    summary: Mutex<(JournalState, u64)>,
+    activity: SharedActivity,
     /// Waiters in record order. Locked only while the journal's lock is held.
     waiting: Mutex<Waiting>,
     /// Everything below this index is flushed.
@@ -74,6 +79,8 @@ struct Waiting {
     /// A commit index to write with the next flush.
     committed: Option<LogId>,
     flushing: bool,
+    /// The running flush has no waiter, so it is no phase of a write.
+    is_probe: bool,
 }
 
 enum Waiter {
@@ -146,6 +153,8 @@ impl LogStore {
         let state = journal.state();
         LogStore {
             inner: Arc::new(Inner {
+                summary: Mutex::new((state, journal.bytes())),
+                activity: SharedActivity::default(),
                 journal: RwLock::new(journal),
                 waiting: Mutex::default(),
                 flushed: watch::Sender::new(next_index(state.last.max(state.purged))),
@@ -274,14 +283,13 @@ impl LogStore {
 
     /// The log's current state.
     pub fn stats(&self) -> LogStats {
-        let journal = self.inner.journal.read().expect("no panic while held");
-        let state = journal.state();
+        let (state, bytes) = *self.inner.summary.lock().expect("no panic while held");
         let index = |id: Option<LogId>| id.map_or(0, |id| id.index);
         LogStats {
             last_index: index(state.last.max(state.purged)),
             purged_index: index(state.purged),
             committed_index: index(state.committed),
-            bytes: journal.bytes(),
+            bytes,
             appended_bytes: self.inner.metrics.bytes.load(Ordering::Relaxed),
         }
     }
@@ -339,11 +347,16 @@ impl LogStore {
     }
 
     fn state(&self) -> JournalState {
-        self.inner
-            .journal
-            .read()
-            .expect("no panic while held")
-            .state()
+        self.inner.summary.lock().expect("no panic while held").0
+    }
+
+    pub(crate) fn activity(&self) -> LogActivity {
+        self.inner.activity.current()
+    }
+
+    /// Begins a flush on the log's thread unless one is running, to learn how the disk responds.
+    pub(crate) fn probe(&self) {
+        self.inner.probe();
     }
 
     /// Makes a change and waits until it is durable.
@@ -361,7 +374,7 @@ impl LogStore {
     pub(crate) fn read(&self, from: u64, to: u64, bytes_max: usize) -> io::Result<Vec<Entry>> {
         let (mut entries, mut bytes, mut damage) = (Vec::new(), 0, None);
         let journal = self.inner.journal.read().expect("no panic while held");
-        journal.read(from, to, &mut |id, body| {
+        let mut visit = |id, body: &Body| {
             if !entries.is_empty() && bytes + body.0.len() > bytes_max {
                 return ControlFlow::Break(());
             }
@@ -379,7 +392,10 @@ impl LogStore {
                     ControlFlow::Break(())
                 }
             }
-        })?;
+        };
+        self.inner
+            .activity
+            .reading(|| journal.read(from, to, &mut visit))?;
         match damage {
             None => Ok(entries),
             Some(error) => Err(error),
@@ -472,7 +488,15 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         let vote = *vote;
         self.inner.standing.note_term(vote.leader_id.term);
         crash_point!("log_vote_before");
-        self.change(|journal| journal.save_vote(vote)).await?;
+        let is_stored = |stored: Vote| stored.leader_id == vote.leader_id;
+        if self.state().vote.is_some_and(is_stored) {
+            // The record adds only that the election was won. Raft can relearn that, so it waits
+            // for the next flush, which spares an election two syncs.
+            drop(self.inner.record(|journal| journal.save_vote(vote))?);
+        } else {
+            let _waiting = self.inner.standing.wait_for_disk();
+            self.change(|journal| journal.save_vote(vote)).await?;
+        }
         crash_point!("log_vote_after");
         Ok(())
     }
@@ -545,6 +569,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
 
     async fn truncate_after(&mut self, last: Option<LogId>) -> io::Result<()> {
         let inner = self.inner.clone();
+        let _waiting = self.inner.standing.wait_for_disk();
         self.change(move |journal| {
             // A crash may have lost the record of a truncation that Raft then repeats.
             if journal.state().last <= last {

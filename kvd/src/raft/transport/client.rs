@@ -29,6 +29,7 @@ use super::{ConnKind, Context, Identity, transfer};
 use crate::env;
 use crate::raft::codec::Malformed;
 use crate::raft::snapshot::spool::SnapshotData;
+use crate::raft::types::VOTE_SYNC_TIME_MAX;
 use crate::raft::{LogId, Member, NodeId, Standing, TypeConfig, Vote};
 
 /// Unused links are dropped beyond this number, which exceeds the members of all shards together.
@@ -270,6 +271,7 @@ impl RaftNetworkV2<TypeConfig> for PeerConn {
         rpc: VoteRequest<TypeConfig>,
         option: RPCOption,
     ) -> RpcResult<VoteResponse<TypeConfig>> {
+        let option = RPCOption::new(option.hard_ttl() + VOTE_SYNC_TIME_MAX);
         let body = self
             .control(Message::Vote(rpc), RPCTypes::Vote, &option)
             .await?;
@@ -281,6 +283,9 @@ impl RaftNetworkV2<TypeConfig> for PeerConn {
         rpc: VoteRequest<TypeConfig>,
         option: RPCOption,
     ) -> RpcResult<VoteResponse<TypeConfig>> {
+        if !self.standing.may_campaign() {
+            return Err(Unreachable::from_string("this node waits for its disk").into());
+        }
         let body = self
             .control(Message::PreVote(rpc), RPCTypes::Vote, &option)
             .await?;

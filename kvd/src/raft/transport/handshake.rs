@@ -22,7 +22,7 @@ use super::auth::Secret;
 use super::frame::{Burst, FrameReader, WireError};
 use super::{ConnKind, Context, HANDSHAKE_FRAME_BYTES_MAX, Limits, PROTOCOL_VERSION};
 use crate::data_dir::incarnation::Incarnations;
-use crate::env::{Incoming, Random, Stream};
+use crate::env::{BoxFuture, Incoming, Random, Stream};
 use crate::raft::NodeId;
 use crate::raft::codec::{Malformed, Reader, put_blob, put_text};
 
@@ -187,6 +187,13 @@ pub trait Gate: Send + Sync {
         same_cluster(hello.sender.cluster, welcome.cluster)
     }
 
+    /// Checks and stores the incarnation of a peer that was admitted or confirmed. It may wait for
+    /// the disk.
+    #[doc(hidden)]
+    fn record<'a>(&'a self, _peer: &'a Identity) -> BoxFuture<'a, Result<(), Refusal>> {
+        Box::pin(async { Ok(()) })
+    }
+
     /// A peer's announced address, if it differs from the membership's.
     fn moved_to(&self, _peer: NodeId) -> Option<String> {
         None
@@ -303,6 +310,9 @@ pub(super) async fn dial(
     let welcome = read_identity(&mut r)?;
     // Trailing fields of a later version are ignored.
     ctx.gate.confirm(&hello, &welcome)?;
+    if hello.target != 0 {
+        ctx.gate.record(&welcome).await?;
+    }
     Ports::read(&mut r).report(welcome.node, &*ctx.gate);
     reader.set_limit(frame_limit(&ctx.limits, kind));
     Ok((
@@ -398,6 +408,7 @@ async fn greet(
     }
 
     let welcome = ctx.gate.admit(&hello)?;
+    ctx.gate.record(&hello.sender).await?;
     ports.report(hello.sender.node, &*ctx.gate);
     let mut said = Vec::new();
     put_identity(&mut said, &welcome);

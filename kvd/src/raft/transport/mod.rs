@@ -24,6 +24,7 @@ mod frame;
 mod handshake;
 mod link;
 mod message;
+mod patient;
 mod server;
 mod transfer;
 
@@ -40,6 +41,7 @@ pub use client::{PeerConn, Peers, RequestClient};
 pub use frame::WireError;
 pub use handshake::{Gate, Hello, Identity, Refusal, RefusalCode, Welcome};
 pub use link::CallError;
+pub(crate) use patient::PatientPort;
 pub use server::{PeerIdentity, PortError, RaftPort, RaftSlot, RequestHandler, Service, serve};
 
 use crate::env::{Net, Workers};

@@ -317,6 +317,9 @@ impl<S: Host> Shared<S> {
 
     /// Reads on a worker and without a barrier, so that INFO works without a leader.
     async fn read_locally<T: Send + 'static>(&self, read: fn(&View<'_>) -> Option<T>) -> Option<T> {
+        if self.host.hang().is_some() {
+            return None;
+        }
         let reading = self.host.read(ReadLevel::Local, 0).await.ok()?;
         env::blocking(&*self.env.workers, move || read(&reading.view().ok()?)).await?
     }

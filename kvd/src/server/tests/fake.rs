@@ -183,6 +183,10 @@ impl Host for Fake {
         self.state().fast
     }
 
+    fn hang(&self) -> Option<crate::metrics::status::Hang> {
+        None
+    }
+
     fn has_indexes(&self) -> bool {
         false
     }

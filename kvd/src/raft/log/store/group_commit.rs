@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 use std::io;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, RwLockWriteGuard};
 
 use tokio::time::Instant;
 
@@ -18,19 +18,49 @@ impl Inner {
         }
     }
 
+    /// Makes a change that the next flush covers, and returns the locked journal.
+    pub(super) fn record(
+        &self,
+        change: impl FnOnce(&mut dyn Journal) -> io::Result<()>,
+    ) -> io::Result<RwLockWriteGuard<'_, Box<dyn Journal>>> {
+        let mut journal = self.journal.write().expect("no panic while held");
+        self.check()?;
+        if let Err(error) = change(&mut **journal) {
+            drop(journal);
+            self.fail(&error, []);
+            return Err(error);
+        }
+        self.summarize(&**journal);
+        Ok(journal)
+    }
+
+    fn summarize(&self, journal: &dyn Journal) {
+        *self.summary.lock().expect("no panic while held") = (journal.state(), journal.bytes());
+    }
+
+    pub(super) fn probe(self: &Arc<Self>) {
+        let Ok(mut journal) = self.journal.try_write() else {
+            return;
+        };
+        let mut waiting = self.waiting.lock().expect("no panic while held");
+        if !waiting.flushing && self.check().is_ok() {
+            self.begin(&mut **journal, &mut waiting);
+        }
+    }
+
     /// Makes a change and registers `waiter` for the flush that covers it.
     pub(super) fn submit(
         self: &Arc<Self>,
         waiter: Waiter,
         change: impl FnOnce(&mut dyn Journal) -> io::Result<()>,
     ) -> io::Result<()> {
-        let mut journal = self.journal.write().expect("no panic while held");
-        self.check()?;
-        if let Err(error) = change(&mut **journal) {
-            drop(journal);
-            self.fail(&error, [waiter]);
-            return Err(error);
-        }
+        let mut journal = match self.record(change) {
+            Ok(journal) => journal,
+            Err(error) => {
+                waiter.complete(&Err(error.to_string()));
+                return Err(error);
+            }
+        };
         let mut waiting = self.waiting.lock().expect("no panic while held");
         waiting.waiters.push_back(waiter);
         if waiting.flushing {
@@ -60,6 +90,7 @@ impl Inner {
         };
         drop(waiting);
         drop(journal);
+        let _waiting = self.standing.wait_for_disk();
         let result = match job() {
             Ok(()) => {
                 self.end(covered, began);
@@ -96,6 +127,10 @@ impl Inner {
         let state = journal.state();
         let covered = next_index(state.last.max(state.purged));
         waiting.flushing = true;
+        waiting.is_probe = waiting.waiters.is_empty();
+        self.summarize(journal);
+        self.activity
+            .flush_begins(self.metrics.bytes.load(Ordering::Relaxed));
         Some((covered, std::mem::take(&mut waiting.waiters)))
     }
 
@@ -131,12 +166,15 @@ impl Inner {
     /// Completes a flush, and starts the next one if there are waiters.
     pub(super) fn end(self: &Arc<Self>, covered: u64, began: Instant) {
         let took = began.elapsed();
-        self.phases.fsync.note(took);
+        self.activity.flush_ended(took);
         self.slow
             .store(took > SYNCED_IN_PLACE_WITHIN, Ordering::Relaxed);
         // Start the next flush before notifying this one's waiters, to keep the disk busy.
         let mut journal = self.journal.write().expect("no panic while held");
         let mut waiting = self.waiting.lock().expect("no panic while held");
+        if !waiting.is_probe {
+            self.phases.fsync.note(took);
+        }
         // A truncation during the flush may have lowered the last index.
         let state = journal.state();
         let covered = covered.min(next_index(state.last.max(state.purged)));

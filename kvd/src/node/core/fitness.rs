@@ -1,0 +1,116 @@
+//! How well a member could lead. It travels as a part of the member's status.
+
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+
+use futures_util::future::join_all;
+use serde::{Deserialize, Serialize};
+use tokio::time::Instant;
+
+use super::{Core, Leadership};
+use crate::config::Values;
+use crate::env::Watched as _;
+use crate::metrics::health::is_slower;
+use crate::node::peer::status::status_through;
+use crate::raft::NodeId;
+use crate::raft::transport::RequestClient;
+
+/// What the operator says about this node's leading.
+#[derive(Default)]
+pub(in crate::node) struct Willingness {
+    /// Its `replica-priority` is 0.
+    declines: AtomicBool,
+    is_stopping: AtomicBool,
+}
+
+impl Willingness {
+    pub(in crate::node) fn configure(&self, settings: &Values) {
+        self.declines.store(settings.replica_priority == 0, Relaxed);
+    }
+
+    pub(in crate::node) fn stop(&self) {
+        self.is_stopping.store(true, Relaxed);
+    }
+}
+
+/// How long a member's running or recent calls to its disk take.
+#[derive(Debug, Clone, Copy, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(in crate::node) struct Waits {
+    pub(in crate::node) log_ms: u64,
+    pub(in crate::node) engine_read_ms: u64,
+    pub(in crate::node) engine_write_ms: u64,
+}
+
+/// The default describes a member of a release before 0.5.0, which says nothing.
+#[derive(Debug, Clone, Copy, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(in crate::node) struct Fitness {
+    /// The usual time of a sync of its log.
+    pub(in crate::node) sync_ms: Option<u64>,
+    pub(in crate::node) waits: Waits,
+    /// Its disk hangs or is nearly full, or it is stopping.
+    pub(in crate::node) is_impaired: bool,
+    /// Its `replica-priority` is 0.
+    pub(in crate::node) declines: bool,
+    pub(in crate::node) applied: Option<u64>,
+    /// The term that it leads.
+    pub(in crate::node) leads: Option<u64>,
+}
+
+impl Fitness {
+    /// Whether its syncs are so slow that `other` should lead instead.
+    pub(in crate::node) fn is_slower_than(&self, other: &Fitness) -> bool {
+        let times = self.sync_ms.zip(other.sync_ms);
+        times.is_some_and(|(own, other)| is_slower(own, other))
+    }
+
+    /// Whether it would not be slower even at half its speed. The margin keeps leadership from
+    /// moving back and forth.
+    pub(in crate::node) fn keeps_up_with(&self, other: &Fitness) -> bool {
+        let sync_ms = self.sync_ms.map(|ms| ms.saturating_mul(2));
+        !Fitness { sync_ms, ..*self }.is_slower_than(other)
+    }
+
+    pub(in crate::node) fn has_long_syncs(&self) -> bool {
+        self.sync_ms.is_some_and(|ms| is_slower(ms, 0))
+    }
+}
+
+/// The members that have answered.
+pub(in crate::node) type Survey = BTreeMap<NodeId, Fitness>;
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct StatusPart {
+    fitness: Fitness,
+}
+
+impl Core {
+    pub(in crate::node) fn fitness(&self) -> Fitness {
+        Fitness {
+            sync_ms: Some(self.log.activity().usual_flush_time().as_millis() as u64),
+            waits: self.vitals.waits(),
+            is_impaired: self.vitals.hang().is_some()
+                || self.disk.is_below()
+                || self.willingness.is_stopping.load(Relaxed),
+            declines: self.willingness.declines.load(Relaxed),
+            applied: Some(self.machine.progress().current().index),
+            leads: match self.leadership() {
+                Leadership::Mine { term } if self.has_leader() => Some(term),
+                _ => None,
+            },
+        }
+    }
+
+    /// Asks the other voters for their fitness.
+    pub(in crate::node) async fn survey(&self, peers: &RequestClient, deadline: Instant) -> Survey {
+        let others = self.voters().into_iter().filter(|id| *id != self.id);
+        let asked = others.map(|id| async move {
+            let member = self.member(id)?;
+            let status: StatusPart = status_through(self, peers, id, &member, deadline).await?;
+            Some((id, status.fitness))
+        });
+        join_all(asked).await.into_iter().flatten().collect()
+    }
+}
