@@ -1,12 +1,11 @@
 /*
- * Fails or delays a node's file I/O, like a faulty or slow disk.
+ * Fails a node's file I/O, like a faulty disk.
  *
  *   KVD_FAIL_DIR   the directory whose files are watched
  *   KVD_FAIL_ARMED a file that arms a fault while it exists. It holds one line: the name of the
  *                  operation, a space, and a part of the file's path. The operations:
  *                    sync, write, read  fail
  *                    sync-once          one sync fails, and the file is removed before it does
- *                    slow-MS            each sync is delayed by MS milliseconds
  */
 #define _GNU_SOURCE
 #include "watched.h"
@@ -15,7 +14,6 @@
 #include <errno.h>
 #include <sys/types.h>
 #include <sys/uio.h>
-#include <time.h>
 
 #define REAL(name, type) ((type)dlsym(RTLD_NEXT, name))
 
@@ -43,21 +41,12 @@ static int fails(const char *operation, int fd)
     return 1;
 }
 
-/* The same for a sync; also handles slow-MS and sync-once. */
+/* The same for a sync; also handles sync-once. */
 static int sync_fails(int fd)
 {
     char line[256];
-    struct timespec delay;
-    long ms;
     if (!armed(fd, line, sizeof line))
         return 0;
-    if (strncmp(line, "slow-", 5) == 0) {
-        ms = atol(line + 5);
-        delay.tv_sec = ms / 1000;
-        delay.tv_nsec = ms % 1000 * 1000000L;
-        nanosleep(&delay, NULL);
-        return 0;
-    }
     /* Of concurrent syncs, only the one that removes the file fails. */
     if (strcmp(line, "sync") && (strcmp(line, "sync-once") || unlink(getenv("KVD_FAIL_ARMED"))))
         return 0;

@@ -10,6 +10,9 @@ use kvd_tests::{
     until,
 };
 
+use crate::slow::delays::{HANG, delay, release};
+use crate::slow::disks::members;
+
 fn other_than(nodes: &[Node], gone: usize) -> &Node {
     &nodes[(gone + 1) % nodes.len()]
 }
@@ -66,6 +69,38 @@ fn a_write_waits_for_the_next_leader_after_a_kill_or_a_handover() {
     }
     report("kill -9 of the leader", killed);
     report("handover of leadership", handed);
+}
+
+#[test]
+fn a_write_waits_for_the_next_leader_when_disks_hang_or_are_slow() {
+    let _shared = shared();
+    let temp = tempfile::tempdir().unwrap();
+    let (mut nodes, _) = members(temp.path(), &["--hold", "30s"]);
+    let (mut hung, mut slow) = (Vec::new(), Vec::new());
+    for _ in 0..rounds(1, 20) {
+        let first = leader(&nodes);
+        let mut client = other_than(&nodes, first).client();
+        delay(&nodes[first], "sync", HANG, "/");
+        hung.push(longest_gap(&mut client, Instant::now()));
+        release(&nodes[first]);
+        assert_equal_replicas(&nodes);
+
+        let first = leader(&nodes);
+        let mut client = other_than(&nodes, first).client();
+        for node in &nodes {
+            delay(node, "sync", Duration::from_millis(600), "/");
+        }
+        assert_eq!(client.call(&["SET", "gap", "first"]), Reply::Ok);
+        let began = Instant::now();
+        nodes[first].kill();
+        assert_eq!(client.call(&["SET", "gap", "second"]), Reply::Ok);
+        slow.push(began.elapsed());
+        nodes.iter().for_each(release);
+        nodes[first].start();
+        assert_equal_replicas(&nodes);
+    }
+    report("the leader's syncs hang", hung);
+    report("kill -9 of the leader while all syncs take 0.6 s", slow);
 }
 
 /// With several checkpoints and log purges per second, failover must not wait for them.

@@ -1,6 +1,6 @@
 //! Delays a node's file operations through `preload/slow_io.c`.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use kvd_tests::{Node, text};
@@ -24,9 +24,14 @@ pub(crate) fn delayable(node: Node) -> Node {
 /// Delays each call of a `kind` (`sync`, `write`, `read`, `name` or `all`) on the files whose path
 /// has `part`.
 pub(crate) fn delay(node: &Node, kind: &str, time: Duration, part: &str) {
-    let staged = armed(node).with_extension("staged");
+    arm(&armed(node), kind, time, part);
+}
+
+/// The same for the process whose `KVD_SLOW_ARMED` is `file`.
+pub(crate) fn arm(file: &Path, kind: &str, time: Duration, part: &str) {
+    let staged = file.with_extension("staged");
     std::fs::write(&staged, format!("{kind} {} {part}", time.as_millis())).unwrap();
-    std::fs::rename(staged, armed(node)).unwrap();
+    std::fs::rename(staged, file).unwrap();
 }
 
 /// Ends the delay, also for the calls that are waiting.

@@ -24,6 +24,7 @@ pub(super) struct State {
     /// The address of its proxy.
     pub(super) addr: String,
     paused: bool,
+    pub(super) hangs: bool,
     /// Its disk failed or was full since it last started, so it may exit.
     pub(super) fallible: bool,
     /// The fault injected into its disk.
@@ -103,12 +104,13 @@ impl<'a> Cluster<'a> {
                 .with(&["--tls-raft", "require", "--tls-auth-clients", "yes"])
                 .env("SOURCE_ADDRESS", &source);
         }
-        let shims = ["fail_io", "lose_unsynced", "clock", "source"].map(preload);
+        let shims = ["slow_io", "fail_io", "lose_unsynced", "clock", "source"].map(preload);
         let shims = shims.map(|shim| shim.to_str().unwrap().to_owned());
         let dir = node.dir.clone();
         node.set_env("LD_PRELOAD", Some(&shims.join(":")));
         node.set_env("KVD_FAIL_DIR", dir.to_str());
         node.set_env("KVD_FAIL_ARMED", self.beside(n, "fails").to_str());
+        node.set_env("KVD_SLOW_ARMED", self.beside(n, "slow").to_str());
         node.set_env("KVD_POWER_DIR", dir.to_str());
         node.set_env("KVD_POWER_NOTES", self.beside(n, "notes").to_str());
         node.set_env("KVD_CLOCK", self.beside(n, "clock").to_str());
@@ -144,9 +146,9 @@ impl<'a> Cluster<'a> {
         self.report.lock().unwrap().happened(what, 1);
     }
 
-    /// Whether it is running and not paused.
+    /// Whether it is running, and neither paused nor hung.
     pub(super) fn awake(&self, n: usize) -> bool {
-        self.nodes[n].pid().is_some() && !self.states[n].paused
+        self.nodes[n].pid().is_some() && !self.states[n].paused && !self.states[n].hangs
     }
 
     /// Checks that a member exits only after a disk fault, and logs why.
@@ -188,6 +190,9 @@ impl<'a> Cluster<'a> {
         self.nodes[n].kill();
         self.forget_what_fired(n);
         self.states[n].paused = false;
+        if self.states[n].hangs {
+            self.end_delay(n);
+        }
     }
 
     pub(super) fn pause(&mut self, n: usize) {
@@ -317,6 +322,8 @@ impl<'a> Cluster<'a> {
                         "entries that a snapshot replaced",
                         "logs that a snapshot replaced",
                     ),
+                    ("the disk hangs:", "hangs reported"),
+                    ("handing leadership over", "transfers away from a disk"),
                     ("the disk is nearly full", "disks nearly full"),
                 ] {
                     if line.contains(words) {

@@ -55,7 +55,7 @@ impl Cluster<'_> {
         fs::write(&new, what).unwrap();
         fs::rename(&new, &file).unwrap();
         let state = &mut self.states[n];
-        state.fallible |= !what.starts_with("slow");
+        state.fallible = true;
         state.armed = Some(Armed {
             once: what.starts_with("sync-once"),
             has_failed: false,
@@ -78,6 +78,7 @@ impl Cluster<'_> {
 
     /// Clears a member's disk fault and frees its space.
     pub(super) fn mend_disk(&mut self, n: usize) {
+        self.end_delay(n);
         // Removing the file disarms the fault, including a one-shot that has not fired.
         let is_unfired = fs::remove_file(self.beside(n, "fails")).is_ok();
         let runs = self.nodes[n].pid().is_some();

@@ -34,6 +34,11 @@ pub(super) const FAULTS: &[&str] = &[
     "disk-slow",
     "disk-full",
     "clock",
+    // Slow disks, with a check of liveness.
+    "hung-leader",
+    "hung-follower",
+    "slow-leader",
+    "slow-election",
     // Logs.
     "torn-tail",
     "damage",
@@ -165,7 +170,10 @@ impl Cluster<'_> {
             "lossy-wire" => self.trouble(n, Trouble::Lossy(5 + what as u32 % 40)),
             "disk-error" => self.arm(n, DISK_ERRORS[what % DISK_ERRORS.len()]),
             "fsync-once" => self.arm(n, ["sync-once /log/", "sync-once /engine/"][what % 2]),
-            "disk-slow" => self.arm(n, &format!("slow-{} /", 50 + what / 2)),
+            "disk-slow" => self.delay(n, "sync", Duration::from_millis(50 + what as u64 / 2), ""),
+            "hung-leader" | "hung-follower" | "slow-leader" | "slow-election" => {
+                self.slow_fault(name, what)
+            }
             // Leave no space, or so little that growing writes are refused.
             "disk-full" => return self.fill_disk(n, [0, 2 << 20, 12 << 20][what % 3]),
             "clock" => self.set_clock(n, CLOCKS_OFF_MS[what % CLOCKS_OFF_MS.len()]),

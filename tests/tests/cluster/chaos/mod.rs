@@ -9,6 +9,7 @@ mod collections;
 mod disks;
 mod documents;
 mod faults;
+mod liveness;
 mod membership;
 mod report;
 
@@ -54,7 +55,7 @@ const STRETCH_SECONDS_MAX: u64 = 45;
 
 /// In a run that injects each fault kind once, a kind that was not injected within this time is an
 /// error.
-const TURNS_SECONDS_MAX: u64 = 60;
+const TURNS_SECONDS_MAX: u64 = 120;
 
 /// Which faults are in this run.
 fn faults() -> Vec<&'static str> {
