@@ -118,7 +118,7 @@ impl StoppedNode {
 
     /// Applies the unapplied log entries up to `end`, and returns their number.
     fn catch_up(&mut self, log: &log::Scan, end: u64) -> Result<u64, Error> {
-        let from = self.position().index() + 1;
+        let from = self.position().next_index();
         let entries = log.entries.range(from..).map(|(_, entry)| entry);
         let entries: Vec<_> = entries.take_while(|(id, _)| id.index <= end).collect();
         for some in entries.chunks(ENTRIES_AT_ONCE) {
@@ -253,7 +253,7 @@ fn fits(dir: &DataDir, log: &mut log::Scan, state: &StoppedNode) -> Result<(), E
             log.state.last = kept;
         }
     }
-    let next = state.position().index() + 1;
+    let next = state.position().next_index();
     if log.state.purged.is_none() && log.entries.keys().next() > Some(&next) {
         return Err(log_damaged(&format!("entry {next} is missing")));
     }

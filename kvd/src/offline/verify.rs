@@ -132,7 +132,9 @@ fn save(
     let mut log = read_log(&dir)?;
     let mut state = StoppedNode::open(&dir, open_engine)?;
     fits(&dir, &mut log, &state)?;
-    state.catch_up(&log, log.state.committed.map_or(0, |id| id.index))?;
+    if let Some(committed) = log.state.committed {
+        state.catch_up(&log, committed.index)?;
+    }
     write(&state.store)?;
     let (index, label) = (state.position().index(), state.label()?);
     state.close()?;

@@ -41,6 +41,29 @@ fn newest_chunk(node: &Node) -> PathBuf {
     chunks.pop().expect("a log has a file")
 }
 
+#[test]
+fn a_node_that_was_killed_before_its_first_checkpoint_serves_after_each_offline_tool() {
+    let _shared = shared();
+    for (backend, tool) in [("redb", 0), ("redb", 1), ("memory", 1)] {
+        let temp = tempfile::tempdir().unwrap();
+        let mut node = Node::new(temp.path(), "node0", backend);
+        node.start();
+        for count in 1..=5 {
+            assert_eq!(node.client().call(&["INCR", "n"]), Reply::Int(count));
+        }
+        node.kill();
+        let file = temp.path().join("saved.snap");
+        let tools = [
+            &["snapshot", "save", text(&file), "--from"][..],
+            &["data", "compact"],
+        ];
+        done(&[tools[tool], &[text(&node.dir)]].concat());
+        node.start();
+        assert_eq!(node.client().call(&["INCR", "n"]), Reply::Int(6));
+        assert!(!node.log().contains("restoring the first membership"));
+    }
+}
+
 /// The engine itself would return the corrupt data.
 #[test]
 fn startup_refuses_a_corrupt_page_of_a_small_engine_with_a_remedy() {

@@ -49,6 +49,11 @@ impl Position {
         self.log_id.map_or(0, |id| id.index)
     }
 
+    /// The index of the entry to apply next. A cluster's first entry, its membership, has index 0.
+    pub(crate) fn next_index(&self) -> u64 {
+        self.log_id.map_or(0, |id| id.index + 1)
+    }
+
     /// Whether `node` is a member, voting or not.
     pub fn has_member(&self, node: NodeId) -> bool {
         self.membership.membership().get_node(&node).is_some()

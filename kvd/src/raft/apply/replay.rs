@@ -18,7 +18,7 @@ use super::executor::{Executor, Stop};
 use crate::env::Workers;
 use crate::raft::entry;
 use crate::raft::log::LogStore;
-use crate::raft::types::{Entry, LogId, proposal_bytes};
+use crate::raft::types::{Entry, proposal_bytes};
 
 /// The bytes of entries per batch.
 const LAYER_BYTES: usize = 1 << 20;
@@ -54,10 +54,8 @@ pub async fn replay(
     executor: &mut Executor,
     workers: &dyn Workers,
 ) -> Result<u64, ReplayError> {
-    // A cluster's first entry, its membership, has index 0.
-    let next_of = |id: Option<LogId>| id.map_or(0, |id| id.index + 1);
-    let begin = next_of(executor.position().log_id);
-    let end = next_of(log.committed());
+    let begin = executor.position().next_index();
+    let end = log.committed().map_or(0, |id| id.index + 1);
     let store = executor.store().clone();
     let window_bytes = store.counters().unflushed_bytes_max / WINDOW_PART;
     let window_bytes = window_bytes.clamp(LAYER_BYTES, WINDOW_BYTES_MAX);
