@@ -9,6 +9,7 @@ mod paths;
 mod paths_0_2_0;
 mod program;
 mod shards;
+mod skipped_membership;
 #[macro_use]
 #[rustfmt::skip]
 mod types;

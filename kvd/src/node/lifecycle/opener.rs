@@ -20,6 +20,7 @@ use crate::node::setup::{OnFatal, OpenEngine, OpenLog, Setup};
 use crate::node::timeouts::raft_config;
 use crate::node::write::Origins;
 use crate::raft::apply::executor::Executor;
+use crate::raft::apply::recovery::restore_first_membership;
 use crate::raft::apply::replay::{ReplayError, replay};
 use crate::raft::apply::state_machine::{self, Observer, StateMachine};
 use crate::raft::snapshot::SnapshotDir;
@@ -135,6 +136,9 @@ impl Opener {
         if replayed > 0 {
             tracing::info!(entries = replayed, "replayed the log");
         }
+        let mut member = setup.settings.member();
+        member.name.clone_from(&identity.name);
+        restore_first_membership(&log, &mut executor, identity.node, member)?;
         let origins = Arc::new(Origins::new(identity.incarnations.number()));
         let watcher = Arc::new(Watcher {
             id: identity.node,

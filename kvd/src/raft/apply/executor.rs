@@ -226,6 +226,11 @@ impl Executor {
         &self.progress.position
     }
 
+    /// Gives a state the membership that it lacks. The next entry's mark stores it.
+    pub(super) fn set_membership(&mut self, membership: StoredMembership) {
+        self.progress.position.membership = membership;
+    }
+
     /// Takes the results of entries that this node has executed before their append.
     pub(super) fn precomputed(&self) -> &Arc<Precomputed> {
         &self.precomputed

@@ -14,7 +14,7 @@ pub mod position;
 pub(crate) mod precomputed;
 mod prepared;
 mod progress;
-mod recovery;
+pub(crate) mod recovery;
 pub(crate) mod rehearsal;
 pub mod replay;
 mod stalls;

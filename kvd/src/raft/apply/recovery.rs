@@ -1,12 +1,17 @@
-//! Recovery of the engine at startup, before the log is replayed.
+//! Recovery of the state at startup.
 
+use std::collections::BTreeMap;
 use std::io;
 
 use kvd_core::crash_point;
 use kvd_core::storage::{self, Caps, Store};
+use openraft::{EntryPayload, Membership};
 
+use super::executor::Executor;
 use super::position::Position;
+use crate::raft::log::LogStore;
 use crate::raft::snapshot::{self, SnapshotDir};
+use crate::raft::types::{Member, NodeId, StoredMembership, log_id};
 
 /// Recovers the state: removes partial files, and installs a complete snapshot file that is newer
 /// than the engine, as after a crash during an install.
@@ -42,6 +47,54 @@ pub fn recover(store: &Store, dir: &SnapshotDir) -> io::Result<Option<Position>>
     let durable = store.sync().map_err(io::Error::other)?;
     let position = Position::from_mark(&durable).map_err(io::Error::other)?;
     Ok(position.log_id.is_some().then_some(position))
+}
+
+/// Repairs a state that has applied entries but no membership. Up to release 0.4.0, the offline tools
+/// skipped entry 0, which makes the node that bootstrapped the cluster its only member.
+///
+/// `node` and `member` describe this node. The log must have been replayed.
+pub(crate) fn restore_first_membership(
+    log: &LogStore,
+    executor: &mut Executor,
+    node: NodeId,
+    member: Member,
+) -> io::Result<()> {
+    let position = executor.position();
+    if position.log_id.is_none() || position.membership.log_id().is_some() {
+        return Ok(());
+    }
+    let state = log.state();
+    let (mut next, end) = (
+        state.purged.map_or(0, |id| id.index + 1),
+        log.stats().last_index + 1,
+    );
+    let membership = loop {
+        let entry = if next < end {
+            log.read(next, next + 1, usize::MAX)?.pop()
+        } else {
+            None
+        };
+        match entry.map(|entry| entry.payload) {
+            Some(EntryPayload::Membership(first)) if next == 0 => break first,
+            // Raft takes a later one from the log.
+            Some(EntryPayload::Membership(_)) => return Ok(()),
+            Some(_) => next += 1,
+            // Only a voter votes for itself, and there has been just one.
+            None if state
+                .vote
+                .is_some_and(|vote| vote.leader_id.voted_for == node) =>
+            {
+                let only = Membership::new(vec![[node].into()], BTreeMap::from([(node, member)]));
+                break only.map_err(io::Error::other)?;
+            }
+            None => return Ok(()),
+        }
+    };
+    tracing::warn!(
+        "restoring the first membership, which an earlier release's offline tool skipped"
+    );
+    executor.set_membership(StoredMembership::new(Some(log_id(0, 0)), membership));
+    Ok(())
 }
 
 /// Whether the error, from the engine or from file I/O, means that the disk is full.

@@ -346,7 +346,7 @@ impl LogStore {
         self.change(|_| Ok(())).await
     }
 
-    fn state(&self) -> JournalState {
+    pub(crate) fn state(&self) -> JournalState {
         self.inner.summary.lock().expect("no panic while held").0
     }
 
