@@ -141,9 +141,15 @@ fn objects_are_deleted_without_bulk_delete_once_they_are_unlocked() {
     bucket.delete(&paths).unwrap();
     assert!(s3.state().objects.keys().eq(["db/base/2"]));
     put(&bucket, "base/2", b"x").unwrap();
-    protect("Access Denied");
-    let error = bucket.delete(&paths).unwrap_err();
-    assert!(error.to_string().contains("AccessDenied"), "{error}");
+    for denial in [
+        "Access Denied",
+        "not authorized to perform: s3:DeleteObject on arn:aws:s3:::long-retention/db/base/2",
+    ] {
+        protect(denial);
+        let error = bucket.delete(&paths).unwrap_err();
+        assert!(error.to_string().contains("AccessDenied"), "{error}");
+        put(&bucket, "base/2", b"x").unwrap_err();
+    }
     s3.state().protected.clear();
     bucket.delete(&paths).unwrap();
     assert!(s3.state().objects.is_empty());

@@ -12,9 +12,9 @@ use object_store::{ClientOptions, RetryConfig};
 use reqwest::Url;
 use tokio::runtime::{Builder, Runtime};
 
-use super::BucketLimits;
 use super::http::Connector;
 use super::secrets::Secrets;
+use super::{BucketLimits, lock};
 
 /// The kind of the error for an object that Object Lock or a retention policy protects.
 pub(super) const LOCKED: ErrorKind = ErrorKind::ResourceBusy;
@@ -31,6 +31,7 @@ pub(super) struct Client {
     /// Builds clients that share the connections and the credentials of `s3`.
     builder: AmazonS3Builder,
     options: ClientOptions,
+    prefix: String,
     sends_md5: bool,
     secrets: Arc<Secrets>,
     runtime: &'static Runtime,
@@ -80,6 +81,7 @@ impl Client {
             builder: builder.with_credentials(s3.credentials().clone()),
             s3,
             options,
+            prefix: prefix.to_owned(),
             sends_md5,
             secrets,
             runtime,
@@ -110,7 +112,14 @@ impl Client {
         call: impl Future<Output = object_store::Result<T>>,
     ) -> io::Result<T> {
         let outcome = self.runtime.block_on(call);
-        outcome.map_err(|error| failed(&error, &self.secrets))
+        outcome.map_err(|error| match failed(&error, &self.secrets) {
+            failed if self.is_locked(&error) => io::Error::new(LOCKED, failed),
+            failed => failed,
+        })
+    }
+
+    pub(super) fn is_locked(&self, error: &object_store::Error) -> bool {
+        lock::is_locked(&root_cause(error), &self.prefix)
     }
 }
 
@@ -157,24 +166,9 @@ pub(super) fn root_cause(error: &(dyn Error + 'static)) -> String {
     causes.last().map(ToString::to_string).unwrap_or_default()
 }
 
-/// Stores share no status or code for this, so their words have to tell.
-pub(super) fn is_locked(error: &object_store::Error) -> bool {
-    const WORDS: [&str; 6] = [
-        "object lock",
-        "objectlock",
-        "is locked",
-        "worm protected",
-        "retention",
-        "legal hold",
-    ];
-    let answer = root_cause(error).to_ascii_lowercase();
-    WORDS.iter().any(|word| answer.contains(word))
-}
-
 fn failed(error: &object_store::Error, secrets: &Secrets) -> io::Error {
     let kind = match error {
         object_store::Error::NotFound { .. } => ErrorKind::NotFound,
-        _ if is_locked(error) => LOCKED,
         _ => ErrorKind::Other,
     };
     let (whole, cause) = (error.to_string(), root_cause(error));

@@ -5,6 +5,7 @@
 
 mod client;
 mod http;
+mod lock;
 mod secrets;
 mod transfer;
 
@@ -119,7 +120,7 @@ impl Bucket {
         while let Some(outcome) = outcomes.next().await {
             match outcome {
                 Ok(()) | Err(object_store::Error::NotFound { .. }) => {}
-                Err(error) if client::is_locked(&error) => break,
+                Err(error) if self.client.is_locked(&error) => break,
                 Err(error) => return Err(error),
             }
         }
