@@ -46,12 +46,7 @@ impl Label {
     /// As [`snapshot::verify`], and returns the label too.
     pub fn verify(input: &mut dyn io::Read) -> Result<(Header, Option<Label>), StreamError> {
         let mut kept = Excerpt::default();
-        let header = snapshot::verify_with(input, &mut |key, value| {
-            let name = key.strip_prefix(SYSTEM_PREFIX).unwrap_or_default();
-            if name.starts_with(b"shards:") || [STATE_KEY, DATABASES_KEY].contains(&key) {
-                kept.0.insert(key.to_vec(), value.to_vec());
-            }
-        })?;
+        let header = snapshot::verify_with(input, &mut |key, value| kept.offer(key, value))?;
         let label = View::new(&kept, 0, 0).and_then(|view| Label::of(&view));
         let unreadable = |_| StreamError::Refused {
             offset: header.bytes,
@@ -80,6 +75,20 @@ impl Label {
             _ => return false,
         }
         true
+    }
+}
+
+impl ShardState {
+    /// Reads the state from the first blocks of a snapshot.
+    #[doc(hidden)]
+    pub fn of_snapshot(input: &mut dyn io::Read) -> Result<Option<Self>, StreamError> {
+        let mut kept = Excerpt::default();
+        snapshot::visit_meta(input, &mut |key, value| kept.offer(key, value))?;
+        let state = View::new(&kept, 0, 0).and_then(|view| ShardState::read(&view));
+        state.map_err(|_| StreamError::Refused {
+            offset: 0,
+            reason: "the shard's state is not readable",
+        })
     }
 }
 
@@ -117,6 +126,15 @@ pub fn parse_ranges(text: &str) -> Option<Vec<SlotRange>> {
 /// The few engine entries that a label is read from.
 #[derive(Default, Clone)]
 pub(super) struct Excerpt(pub(super) BTreeMap<Vec<u8>, Vec<u8>>);
+
+impl Excerpt {
+    fn offer(&mut self, key: &[u8], value: &[u8]) {
+        let name = key.strip_prefix(SYSTEM_PREFIX).unwrap_or_default();
+        if name.starts_with(b"shards:") || [STATE_KEY, DATABASES_KEY].contains(&key) {
+            self.0.insert(key.to_vec(), value.to_vec());
+        }
+    }
+}
 
 impl Read for Excerpt {
     fn get(&self, key: &[u8], out: &mut dyn FnMut(&[u8])) -> storage::Result<bool> {

@@ -48,6 +48,20 @@ impl Admission {
     pub fn cluster(&self) -> u128 {
         self.shard.cluster
     }
+
+    /// The replacement, and the shards as the others know them.
+    #[doc(hidden)]
+    pub fn shards(&self) -> impl Iterator<Item = &Shard> {
+        self.map.shards.iter().chain([&self.shard])
+    }
+}
+
+impl Resumption {
+    /// The shard that the replacement becomes, and its map.
+    #[doc(hidden)]
+    pub fn place(&self) -> (ShardId, &Map) {
+        (self.id, &self.map)
+    }
 }
 
 wire_struct!(Admission {

@@ -236,6 +236,23 @@ pub(crate) fn verify_with(
     Ok(header)
 }
 
+/// Passes the meta keys, with which a stream begins, to `visit`. It reads no further.
+pub(crate) fn visit_meta(
+    input: &mut dyn io::Read,
+    visit: &mut dyn FnMut(&[u8], &[u8]),
+) -> Result<(), StreamError> {
+    let mut blocks = Blocks::open(io::BufReader::with_capacity(BLOCK_BYTES, input))?;
+    while blocks.next_block()? {
+        while let Some((key, value)) = blocks.next_entry()? {
+            if key.first() != Some(&crate::keyspace::encoding::META) {
+                return Ok(());
+            }
+            visit(key, value);
+        }
+    }
+    Ok(())
+}
+
 /// The entries of a stream, for [`Engine::replace`](storage::Engine::replace).
 ///
 /// It rechecks each block's checksum as it reads. Only [`verify`] checks the whole stream up front.
