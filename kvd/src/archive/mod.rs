@@ -7,18 +7,21 @@ mod claim;
 mod conflict;
 mod folder;
 mod fork;
+mod histories;
+mod lineage;
 mod moment;
 pub(crate) mod piece;
 mod plan;
 pub(crate) mod shard_name;
 mod source;
 mod store;
+mod tenure;
 #[cfg(test)]
 mod tests;
 mod timeline;
 mod trace;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::Arc;
 
@@ -26,6 +29,8 @@ pub(crate) use self::claim::{Claim, Judge};
 pub use self::conflict::Conflict;
 pub(crate) use self::folder::{Folder, Listing};
 pub use self::fork::Fork;
+pub use self::histories::History;
+pub use self::lineage::{Lineage, RunningSet, Selection};
 pub use self::moment::{Moment, Point, Reach, Target};
 pub use self::plan::Plan;
 pub(crate) use self::source::{PIECE_BYTES, Source};
@@ -51,40 +56,76 @@ pub struct Archive {
     pub(crate) store: Arc<Store>,
     /// The one that ends last comes last.
     pub timelines: Vec<Timeline>,
+    is_chosen: bool,
 }
 
 impl Archive {
-    /// Lists the timelines whose id begins with `timeline`, and the branches of those. There is at
-    /// least one.
-    pub fn open(location: &Location, timeline: &str) -> Result<Self, Error> {
+    /// Lists the timelines whose id begins with one of `prefixes`, and the branches of those. Commas
+    /// separate the prefixes, and each must match.
+    pub fn open(location: &Location, prefixes: &str) -> Result<Self, Error> {
         let store = Store::open(location, 0)?;
-        let wanted = timeline.trim().to_ascii_lowercase();
+        let prefixes = prefixes.to_ascii_lowercase();
+        let mut wanted: Vec<_> = prefixes.split(',').map(str::trim).collect();
+        if wanted.iter().any(|prefix| !prefix.is_empty()) {
+            wanted.retain(|prefix| !prefix.is_empty());
+        }
         let folders = Folder::all(&store)?;
-        let is_wanted = |folder: &Folder| {
-            fork::has_prefix(folder.id, &wanted) || fork::has_prefix(folder.cluster, &wanted)
+        let is_among = |prefix: &str, folders: &[Folder]| {
+            let mut ids = folders.iter().flat_map(|it| [it.id, it.cluster]);
+            ids.any(|id| fork::has_prefix(id, prefix))
         };
         // The id of a branch may be in no folder's name.
-        let is_in_names = folders.iter().any(is_wanted);
+        let is_in_names = wanted.iter().all(|prefix| is_among(prefix, &folders));
         let mut timelines = Vec::new();
         for cluster in folders.chunk_by(|a, b| a.cluster == b.cluster) {
-            if !is_in_names || cluster.iter().any(is_wanted) {
+            if !is_in_names || wanted.iter().any(|prefix| is_among(prefix, cluster)) {
                 timelines.extend(read_cluster(&store, cluster)?);
             }
         }
+        let mut is_chosen = true;
+        for prefix in &wanted {
+            let named = timelines
+                .iter()
+                .filter(|it| it.forks_named_by(prefix).is_some());
+            let clusters: BTreeSet<_> = named.map(|it| it.folder.cluster).collect();
+            if clusters.is_empty() {
+                return Err(Error::Unreachable(match prefix.is_empty() {
+                    true => format!("{location} holds no archive; give the value of --archive"),
+                    false => format!("{location} has no timeline {}", prefix.escape_debug()),
+                }));
+            }
+            is_chosen &= !prefix.is_empty() && clusters.len() == 1;
+        }
         timelines.retain_mut(|timeline| {
-            let decided = timeline.forks_named_by(&wanted);
+            let decided = wanted
+                .iter()
+                .filter_map(|it| timeline.forks_named_by(it))
+                .max();
             timeline.undecided = decided.and_then(|count| timeline.forks.get(count).copied());
             decided.is_some()
         });
         timelines.sort_by_key(|timeline| timeline.end().map(|end| end.time_ms));
-        if timelines.is_empty() {
-            return Err(Error::Unreachable(match wanted.is_empty() {
-                true => format!("{location} holds no archive; give the value of --archive"),
-                false => format!("{location} has no timeline {}", wanted.escape_debug()),
-            }));
+        Ok(Archive {
+            store: Arc::new(store),
+            timelines,
+            is_chosen,
+        })
+    }
+
+    /// Whether the user has named each of its clusters.
+    pub fn is_chosen(&self) -> bool {
+        self.is_chosen
+    }
+
+    /// The same archive with only these timelines.
+    #[must_use]
+    pub fn only(&self, ids: &BTreeSet<u128>) -> Self {
+        let timelines = self.timelines.iter().filter(|it| ids.contains(&it.id));
+        Archive {
+            store: self.store.clone(),
+            timelines: timelines.cloned().collect(),
+            is_chosen: self.is_chosen,
         }
-        let store = Arc::new(store);
-        Ok(Archive { store, timelines })
     }
 
     /// Keeps only the timelines of this shard. There is at least one.
@@ -113,6 +154,7 @@ impl Archive {
             let empty = || Archive {
                 store: self.store.clone(),
                 timelines: Vec::new(),
+                is_chosen: self.is_chosen,
             };
             let cluster = clusters.entry(timeline.folder.cluster);
             cluster.or_insert_with(empty).timelines.push(timeline);

@@ -208,6 +208,28 @@ impl Archive {
         Ok((run.timeline, target))
     }
 
+    /// Refuses a time for which the timelines of one cluster leave a choice, also after their ends.
+    pub fn check_one_branch(&self, time_ms: u64) -> Result<(), Error> {
+        let Some(trunk) = self.timelines.first().map(Timeline::trunk) else {
+            return Ok(());
+        };
+        if self.timelines.iter().any(|it| it.trunk() != trunk) {
+            return Err(Error::Unreachable(format!(
+                "it has several branches; choose one with --timeline: {}",
+                self.describe_timelines()
+            )));
+        }
+        self.check_forks(trunk, Moment::Time(time_ms), &iso(time_ms))
+    }
+
+    /// Whether another timeline of the same cluster may lack entry `index` of this one.
+    pub fn has_other_branch(&self, timeline: &Timeline, index: u64) -> bool {
+        let moment = Moment::Exact(Target::after(index));
+        let mut others = self.timelines.iter().filter(|it| it.id != timeline.id);
+        others.any(|it| it.folder.cluster == timeline.folder.cluster)
+            && timeline.forks.iter().any(|fork| fork.is_before(moment))
+    }
+
     /// Refuses a moment at which the branches of `trunk` differ.
     fn check_forks(&self, trunk: u128, moment: Moment, asked: &str) -> Result<(), Error> {
         let branches = || self.timelines.iter().filter(|it| it.trunk() == trunk);

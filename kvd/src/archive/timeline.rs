@@ -7,7 +7,7 @@ use super::{Conflict, Folder, Fork, Point};
 
 /// The pieces of one history, with those that it shares with others. Each list is in order; log
 /// pieces may overlap.
-#[derive(Debug, Default)]
+#[derive(Debug, Clone, Default)]
 pub struct Timeline {
     /// The cluster's id, unless the cluster has had several histories.
     pub id: u128,
@@ -71,6 +71,12 @@ impl Timeline {
         let mut pieces = Vec::from_iter(self.bases.iter().chain(&self.logs));
         pieces.sort();
         pieces
+    }
+
+    /// The earliest time of a piece; 0 if none has one.
+    pub(super) fn start_ms(&self) -> u64 {
+        let times = self.bases.iter().chain(&self.logs).map(|it| it.begin_ms);
+        times.filter(|time_ms| *time_ms > 0).min().unwrap_or(0)
     }
 
     /// The last archived entry.

@@ -231,3 +231,37 @@ fn random_rollbacks_and_failovers_restore_only_states_that_existed() {
     assert!(ends.is_subset(&states), "{ends:?} {states:?}");
     assert!(abandoned.is_subset(&ends), "{abandoned:?} {ends:?}");
 }
+
+#[test]
+fn a_load_refuses_a_moment_that_only_a_rehearsal_reaches() {
+    let (_shared, temp) = (shared(), tempfile::tempdir().unwrap());
+    let mut nodes = ["production", "rehearsal"].map(|name| archiving(temp.path(), name, &[]));
+    let archive = temp.path().join("archive");
+    nodes[0].start();
+    for _ in 0..2 {
+        write(&nodes[..1], 1, &["SET", "k", "real"]);
+    }
+    done(&["archive", "restore", text(&archive), text(&nodes[1].dir)]);
+    nodes[1].start();
+    write(&nodes[1..], 5, &["SET", "k", "rehearsed"]);
+    let (index, addr) = (format!("--index={}", archived(&nodes[1])), nodes[0].addr());
+    let load = [
+        "archive",
+        "load",
+        text(&archive),
+        &index,
+        "--replace",
+        "--addr",
+        &addr,
+    ];
+    refused(&load, exit::CONFIG, "choose one with --timeline");
+    assert_eq!(get(&nodes[0], "k"), "real");
+    let rehearsal = nodes[1].info("archive_timeline").unwrap();
+    let found = done(&["archive", "find", text(&archive), "--addr", &addr]);
+    assert!(
+        found.contains("SET k real") && !found.contains(&rehearsal),
+        "{found}"
+    );
+    done(&[&load[..], &["--timeline", &rehearsal]].concat());
+    assert_eq!(get(&nodes[0], "k"), "rehearsed");
+}

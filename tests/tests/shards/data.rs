@@ -4,6 +4,7 @@ mod all_shards;
 mod backups;
 mod export;
 mod import;
+mod shared_archive;
 
 use std::path::Path;
 

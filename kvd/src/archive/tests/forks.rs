@@ -1,5 +1,7 @@
 //! Clusters that are copied and rolled back while they write to one archive.
 
+mod rebuilds;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use kvd_core::keyspace::snapshot;
@@ -14,7 +16,7 @@ use crate::raft::apply::executor::Executor;
 use crate::raft::apply::history::HistoryHash;
 use crate::raft::apply::position::Position;
 use crate::raft::codec::Payload;
-use crate::raft::entry::{self, Stamp};
+use crate::raft::entry::{self, Group, Stamp};
 use crate::raft::fixtures::{executor, group, stamp};
 use crate::raft::{Entry, Proposal, log_id};
 
@@ -23,6 +25,7 @@ const CLUSTER: u128 = 0xc1 << 120;
 /// What a copy of a cluster's directories holds.
 #[derive(Clone)]
 struct Cluster {
+    id: u128,
     entries: Vec<Entry>,
     /// The first entry that is not purged.
     kept: usize,
@@ -96,15 +99,21 @@ impl World {
     }
 
     fn bootstrap(&mut self, level: u16) -> Cluster {
+        let mut cluster = self.empty(level);
+        self.write(&mut cluster, 1);
+        cluster
+    }
+
+    fn empty(&mut self, level: u16) -> Cluster {
         let (entries, kept) = (Vec::new(), 0);
         let mut cluster = Cluster {
+            id: CLUSTER,
             entries,
             kept,
             level,
         };
         self.append(&mut cluster, 0, EntryPayload::Blank);
         self.elect(&mut cluster);
-        self.write(&mut cluster, 1);
         cluster
     }
 
@@ -115,16 +124,20 @@ impl World {
 
     fn write(&mut self, cluster: &mut Cluster, count: usize) {
         for _ in 0..count {
-            self.now_ms += 1000;
             let write = group(&["APPEND", "writes", &format!("{},", self.now_ms)]);
-            let stamp = Stamp {
-                seed: self.random.next(),
-                ..stamp(cluster.level, self.now_ms)
-            };
-            let proposal = Proposal::new(entry::encode(stamp, &[write]));
-            let term = cluster.entries.last().unwrap().log_id.leader_id.term;
-            self.append(cluster, term, EntryPayload::Normal(proposal));
+            self.propose(cluster, write);
         }
+    }
+
+    fn propose(&mut self, cluster: &mut Cluster, batch: Group) {
+        self.now_ms += 1000;
+        let stamp = Stamp {
+            seed: self.random.next(),
+            ..stamp(cluster.level, self.now_ms)
+        };
+        let proposal = Proposal::new(entry::encode(stamp, &[batch]));
+        let term = cluster.entries.last().unwrap().log_id.leader_id.term;
+        self.append(cluster, term, EntryPayload::Normal(proposal));
     }
 
     fn judge<T>(&self, cluster: &Cluster, compare: impl FnOnce(&mut Judge<'_>) -> T) -> T {
@@ -136,9 +149,9 @@ impl World {
     }
 
     fn claim(&self, cluster: &Cluster, last_used: Option<Folder>) -> Leader {
-        let listings = Listing::of_cluster(&self.store, CLUSTER).unwrap();
+        let listings = Listing::of_cluster(&self.store, cluster.id).unwrap();
         let unused = Folder {
-            cluster: CLUSTER,
+            cluster: cluster.id,
             id: u128::from(self.random.next()) << 64,
         };
         let claim = self.judge(cluster, |judge| judge.claim(&listings, last_used, unused));
@@ -504,9 +517,18 @@ fn run(seed: u64) {
 
 #[test]
 fn every_restore_equals_a_state_that_existed() {
+    for_each_seed(16, run);
+}
+
+#[test]
+fn no_load_takes_from_a_rehearsal_an_abandoned_rebuild_or_another_set() {
+    for_each_seed(8, rebuilds::run);
+}
+
+fn for_each_seed(count: u64, run: fn(u64)) {
     let number = |name| std::env::var(name).ok().map(|text| text.parse().unwrap());
     let first: u64 = number("KVD_SEED").unwrap_or(0);
-    for seed in first..first + number("KVD_SEEDS").unwrap_or(16) {
+    for seed in first..first + number("KVD_SEEDS").unwrap_or(count) {
         println!("KVD_SEED={seed}");
         run(seed);
     }

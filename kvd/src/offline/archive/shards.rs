@@ -37,18 +37,11 @@ pub struct ShardMoment {
     has_keys: bool,
     /// Those since the replay's base.
     handovers: Vec<Handover>,
-    /// It is a restored copy that has not taken a shard's place yet, or is fenced otherwise.
-    pub is_fenced: bool,
     /// Its timeline ends before the moment, and it may have written since.
     pub is_doubted: bool,
 }
 
 impl ShardMoment {
-    /// The id of its set of shards.
-    pub fn set(&self) -> Option<u128> {
-        self.shard.as_ref().map(|(_, map)| map.id)
-    }
-
     /// Whether `other` knows that this cluster has left the set, which its own log does not show.
     fn is_outdated_by(&self, other: &ShardMoment) -> bool {
         let (Some((id, own)), Some((_, other))) = (&self.shard, &other.shard) else {
@@ -124,7 +117,6 @@ impl Rebuilt {
         };
         Ok(ShardMoment {
             has_keys: state.is_none() && self.read(0, has_keys)?.map_err(engine_failed)?,
-            is_fenced: state.as_ref().is_some_and(|state| !serves(state)),
             is_doubted: false,
             shard: state
                 .filter(serves)
@@ -175,6 +167,13 @@ pub fn divide(
         (!is_outdated).then_some((at, *id, map))
     });
     let current = Vec::from_iter(current);
+    for (at, id, map) in &current {
+        if let Some(shard) = map.shard(*id)
+            && current.iter().any(|other| other.0 != *at && other.1 == *id)
+        {
+            return Err(format!("several clusters served as {}", shard.name));
+        }
+    }
     // A target that is absent, or has had the slot, may have changed its keys.
     let awaiting = |handover: &Handover, slot| {
         let mut targets = current.iter().filter(|(_, id, _)| *id == handover.to);
@@ -359,6 +358,10 @@ mod tests {
             divide(&[source(), other])
                 .unwrap_err()
                 .contains("different sets")
+        );
+        assert_eq!(
+            divide(&[source(), shard(1, 1, 2), shard(1, 1, 2)]).unwrap_err(),
+            "several clusters served as shard1"
         );
         let filled = ShardMoment {
             has_keys: true,

@@ -4,6 +4,8 @@ use kvd_core::command::replicated::eval::LIBRARY_PREFIX;
 use kvd_core::command::{self, Call};
 use kvd_core::keyspace::{Db, Txn};
 use kvd_core::resp::Reply;
+use kvd_core::shards::Step;
+use kvd_core::shards::wire::Wire as _;
 use openraft::EntryPayload;
 
 use super::batch::{GroupError, META_SHARD, resets_time, run_command, run_group};
@@ -37,15 +39,20 @@ pub(crate) fn time_after(entry: &Entry, before_ms: u64) -> u64 {
     }
 }
 
-/// Whether an entry has a step of the shard protocol.
+/// The steps of the shard protocol in an entry.
+pub(crate) fn shard_steps(entry: &Entry) -> impl Iterator<Item = Step> + use<> {
+    let groups = decode(entry).into_iter().flat_map(|(_, groups, _)| groups);
+    groups.filter(Group::is_internal).filter_map(|group| {
+        let (mut commands, mut args) = (group.commands(), Vec::new());
+        match (commands.next_into(&mut args), &args[..]) {
+            (Ok(true), [META_SHARD, step]) => Step::decode(step),
+            _ => None,
+        }
+    })
+}
+
 pub(crate) fn has_shard_step(entry: &Entry) -> bool {
-    let is_step = |group: &Group| {
-        let mut args = Vec::new();
-        group.is_internal()
-            && group.commands().next_into(&mut args) == Ok(true)
-            && args.first() == Some(&META_SHARD)
-    };
-    decode(entry).is_some_and(|(_, groups, _)| groups.iter().any(is_step))
+    shard_steps(entry).next().is_some()
 }
 
 /// An entry with only its first `count` batches; `None` unless it has more.

@@ -33,7 +33,7 @@ fn skewed(root: &Path, flags: &[&str]) -> [Node; 3] {
     nodes
 }
 
-fn time_ms(node: &Node) -> u64 {
+pub(super) fn time_ms(node: &Node) -> u64 {
     let time = shown(&node.client().call(&["TIME"]));
     let (seconds, micros) = time.trim_matches(['[', ']']).split_once(' ').unwrap();
     seconds.parse::<u64>().unwrap() * 1000 + micros.parse::<u64>().unwrap() / 1000
@@ -101,7 +101,7 @@ fn rebuild(root: &Path, restore: [&str; 3]) -> [Node; 3] {
 }
 
 /// The flag that `kvd archive find` suggests for undoing FLUSHALL.
-fn before_flushall(archive: &str) -> String {
+pub(super) fn before_flushall(archive: &str) -> String {
     let found = done(&["archive", "find", archive, "--command=FLUSHALL"]);
     let (_, time) = found.rsplit_once("--time ").expect(&found);
     format!("--time={}", time.trim())

@@ -69,6 +69,14 @@ pub(crate) struct ConnectFlags {
 }
 
 impl ConnectFlags {
+    /// Whether a flag says where the node is. The environment and the default do not count.
+    pub(crate) fn names_a_node(&self) -> bool {
+        self.addr.is_some()
+            || self.port.is_some()
+            || self.unixsocket.is_some()
+            || self.config.is_some()
+    }
+
     /// Combines the flags with the environment and the configuration file, and reads the files that they name.
     pub(crate) fn endpoint(&self) -> Result<Endpoint, Failed> {
         (self.resolve()).map_err(|error| Failed::new(kvd::exit::USAGE, error))

@@ -4,15 +4,19 @@ use std::ffi::OsString;
 use std::os::unix::ffi::OsStringExt as _;
 
 use indicatif::HumanBytes;
-use kvd::archive::{self, Archive, Location, Moment, Plan, Target, Timeline};
+use kvd::archive::{self, Archive, Lineage, Location, Moment, Plan, Target, Timeline};
 use kvd::env::{Clock as _, SystemClock};
 use kvd::offline::archive::{CommandName, Filter, Found, Rebuilt};
 use kvd::{date, exit, progress};
 
 use super::RestoreFlags;
+use super::archive_moment::{FirstMatch, suggest_time};
 use super::archive_shards::load_shards;
-use super::load::LoadFlags;
+use super::destination::{Destination, Writer};
+use super::load::{LoadFlags, Loader};
+use super::remote::Remote;
 use super::scratch::ScratchFlags;
+use crate::client::{ConnectFlags, REPLY_TIME};
 use crate::output::{say, table};
 use crate::{Failed, logging};
 
@@ -21,7 +25,7 @@ pub(crate) enum ArchiveCommand {
     /// Show the moments that can be restored
     List(ArchiveFlags),
     /// Locate commands by time, name and key, also inside scripts
-    Find(FindFlags),
+    Find(Box<FindFlags>),
     /// Restore a moment as the only member of a new cluster
     Restore {
         #[command(flatten)]
@@ -46,9 +50,9 @@ pub(crate) enum ArchiveCommand {
 pub(crate) struct ArchiveFlags {
     /// Directory, or s3://BUCKET/PREFIX
     archive: Location,
-    /// Only the timeline whose id begins with this, and its branches
+    /// Only the timeline whose id begins with this, and its branches; repeatable, or separated by commas
     #[arg(long, value_name = "ID")]
-    timeline: Option<String>,
+    timeline: Vec<String>,
     /// Only the timelines of this shard
     #[arg(long, value_name = "NAME")]
     shard: Option<String>,
@@ -69,6 +73,11 @@ pub(crate) struct MomentFlags {
 }
 
 #[derive(Debug, clap::Args)]
+#[command(mut_arg("addr", |arg| arg.help(
+    "Search only the timelines of the cluster at this address or URL [default: search all]"
+)))]
+// Here `--key` is no alias of `--tls-key-file`.
+#[command(mut_arg("tls_key_file", |arg| arg.alias(None)))]
 pub(crate) struct FindFlags {
     #[command(flatten)]
     archive: ArchiveFlags,
@@ -92,6 +101,8 @@ pub(crate) struct FindFlags {
     quick: bool,
     #[command(flatten)]
     scratch: ScratchFlags,
+    #[command(flatten)]
+    connect: ConnectFlags,
 }
 
 fn time(text: &str) -> Result<u64, &'static str> {
@@ -122,8 +133,14 @@ impl From<archive::Error> for Failed {
 
 impl ArchiveFlags {
     fn open(&self) -> Result<Archive, Failed> {
-        let timeline = self.timeline.as_deref().unwrap_or_default();
-        let archive = Archive::open(&self.archive, timeline)?;
+        self.of_shard(self.open_all_shards()?)
+    }
+
+    fn open_all_shards(&self) -> Result<Archive, Failed> {
+        Ok(Archive::open(&self.archive, &self.timeline.join(","))?)
+    }
+
+    fn of_shard(&self, archive: Archive) -> Result<Archive, Failed> {
         match &self.shard {
             Some(name) => Ok(archive.of_shard(name.trim())?),
             None => Ok(archive),
@@ -170,7 +187,14 @@ pub(crate) fn archive(command: ArchiveCommand) -> Result<(), Failed> {
         } => {
             let check = || {
                 let archive = archive.open()?;
-                moment.plan(&archive).map(|plan| (archive, plan))
+                let plan = moment.plan(&archive)?;
+                if archive.timelines.len() > 1 && !archive.is_chosen() {
+                    warn(&format!(
+                        "the archive has several timelines; check that {:032x} is the right one, or choose with --timeline",
+                        plan.timeline
+                    ));
+                }
+                Ok((archive, plan))
             };
             restore.run(check, |(archive, plan), birth, open| {
                 let mut rebuilt =
@@ -183,18 +207,47 @@ pub(crate) fn archive(command: ArchiveCommand) -> Result<(), Failed> {
             archive,
             moment,
             load,
-        } => load.run(|loader| {
-            let archive = archive.open()?;
-            // An index is that of one shard's log.
-            if archive.has_several_shards() && moment.exact().is_none() {
-                return load_shards(loader, archive, moment.time);
-            }
-            let mut rebuilt = loader.scratch(0)?;
-            replay(&mut rebuilt, &archive, &moment.plan(&archive)?)?;
-            loader.copy_all(&rebuilt)
-        })?,
+        } => load.run(|loader| load_moment(loader, &archive, &moment))?,
     }
     Ok(())
+}
+
+fn load_moment(
+    loader: &mut Loader<'_>,
+    flags: &ArchiveFlags,
+    moment: &MomentFlags,
+) -> Result<(), Failed> {
+    let mut archive = flags.open_all_shards()?;
+    // An index is that of one shard's log.
+    if archive.has_several_shards() && flags.shard.is_none() && moment.exact().is_none() {
+        return load_shards(loader, archive, moment.time);
+    }
+    if flags.shard.is_some() && !archive.is_chosen() {
+        let running = Destination::ask(&loader.node).unwrap_or_default().set;
+        if let Some(lineage) = archive.lineage(&running, progress::bytes)? {
+            let own = lineage.timelines();
+            let named = archive
+                .timelines
+                .iter()
+                .filter(|it| it.shard == flags.shard);
+            for other in named.filter(|it| !own.contains(&it.id)) {
+                warn(&format!(
+                    "{other} is not known to be of the destination's history; only --timeline selects it"
+                ));
+            }
+            archive = archive.only(&own);
+        }
+    }
+    let archive = flags.of_shard(archive)?;
+    let mut rebuilt = loader.scratch(0)?;
+    let plan = moment.plan(&archive)?;
+    if archive.timelines.len() > 1
+        && let Some(own) = Writer::ask(&loader.node)
+    {
+        archive.check_not_younger(plan.timeline, own.timeline)?;
+    }
+    replay(&mut rebuilt, &archive, &plan)?;
+    loader.copy_all(&rebuilt)
 }
 
 fn fork_lines(timeline: &Timeline) -> impl Iterator<Item = String> {
@@ -239,10 +292,44 @@ fn find(flags: &FindFlags) -> Result<(), Failed> {
     if filter.time_ms.is_empty() {
         return Err(Failed::new(exit::USAGE, "--since is later than --until"));
     }
-    let archive = flags.archive.open()?;
-    let (mut folder, mut unread, mut times_ms) = (None, 0, Vec::new());
+    let mut all = flags.archive.open_all_shards()?;
+    if !flags.connect.names_a_node() {
+        return search(flags, &filter, all, None);
+    }
+    let mut remote = Remote::connect(&flags.connect, REPLY_TIME)?;
+    let reply = remote.call(&["INFO", "persistence"])?;
+    if reply.is_error() {
+        return Err(remote.refused(&reply));
+    }
+    let node = &remote.endpoint;
+    let running = Destination::ask(node)
+        .map_err(|error| Failed::broken(node, error))?
+        .set;
+    all.follow_branches(&running);
+    let lineage = all.lineage(&running, progress::bytes)?;
+    let own = all.only(&match &lineage {
+        Some(lineage) => lineage.timelines(),
+        None => Writer::ask(node).iter().map(|it| it.timeline).collect(),
+    });
+    if own.timelines.is_empty() {
+        return Err(
+            Failed::refused(format!("{node} writes none of the timelines"))
+                .hint("omit the address to search all of them"),
+        );
+    }
+    search(flags, &filter, own, lineage.as_ref())
+}
+
+fn search(
+    flags: &FindFlags,
+    filter: &Filter,
+    archive: Archive,
+    lineage: Option<&Lineage<'_>>,
+) -> Result<(), Failed> {
+    let archive = flags.archive.of_shard(archive)?;
+    let (mut folder, mut unread, mut matches) = (None, 0, Vec::new());
     for timeline in &archive.timelines {
-        let mut found = archive.find(timeline, &filter, progress::bytes, &mut |text| {
+        let mut found = archive.find(timeline, filter, progress::bytes, &mut |text| {
             warn(&text);
             unread += 1;
         });
@@ -255,7 +342,10 @@ fn find(flags: &FindFlags) -> Result<(), Failed> {
         }
         let effective = found.iter().find(|it| it.had_effect != Some(false));
         let effective = effective.filter(|_| timeline.shard.is_some());
-        times_ms.extend(effective.map(|it| it.point.time_ms));
+        matches.extend(effective.map(|it| FirstMatch {
+            timeline,
+            point: it.point,
+        }));
         let end = timeline.end().unwrap_or_default();
         say!("{timeline}, archived up to {end}");
         for line in fork_lines(timeline) {
@@ -276,13 +366,8 @@ fn find(flags: &FindFlags) -> Result<(), Failed> {
             say!("more commands match; narrow the search, or raise --limit");
         }
     }
-    if let Some(first_ms) = times_ms
-        .iter()
-        .min()
-        .filter(|_| archive.has_several_shards())
-    {
-        let before = date::iso(first_ms.saturating_sub(1));
-        say!("the moment of all shards before the first of these: --time {before}");
+    if archive.has_several_shards() {
+        suggest_time(&archive, lineage, matches)?;
     }
     match unread {
         0 => Ok(()),

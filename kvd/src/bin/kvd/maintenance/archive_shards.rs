@@ -5,13 +5,12 @@
 use kvd::archive::{Archive, Moment, Plan, Point, Reach, Target};
 use kvd::env::{Clock as _, SystemClock};
 use kvd::offline::archive::{Rebuilt, ShardMoment, Share, divide};
-use kvd::{date, progress};
+use kvd::{date, exit, progress};
 use kvd_core::shards::{joined, show_ranges};
 
 use super::archive::{warn, warn_of_damage};
+use super::destination::Destination;
 use super::load::Loader;
-use crate::client::shards::{Layout, Shards};
-use crate::client::{REPLY_TIME, text};
 use crate::output::say;
 use crate::{Failed, Result};
 
@@ -21,6 +20,8 @@ const ONE_SHARD: &str = "nothing was loaded; --shard NAME loads the keys of one 
 struct Replayed {
     name: String,
     cluster: u128,
+    /// That of its scratch directory.
+    number: usize,
     archive: Archive,
     plan: Plan,
     state: Rebuilt,
@@ -32,9 +33,50 @@ struct Replayed {
 /// `time_ms` is `None` for the end of each shard's timeline.
 pub(super) fn load_shards(
     loader: &mut Loader<'_>,
-    archive: Archive,
+    mut archive: Archive,
     time_ms: Option<u64>,
 ) -> Result {
+    // A destination that does not tell gets a history only if no other can be meant.
+    let destination = Destination::ask(&loader.node).unwrap_or_default();
+    archive.follow_branches(&destination.set);
+    let shards = replay(loader, &archive, &destination, time_ms)
+        .map_err(|failed| with_choices(failed, &archive))?;
+    for (shard, share) in shards {
+        copy(loader, shard, &share)?;
+    }
+    Ok(())
+}
+
+/// Adds to a refusal the histories among which the user can choose.
+fn with_choices(failed: Failed, archive: &Archive) -> Failed {
+    if failed.code != exit::CONFIG {
+        return failed;
+    }
+    let histories = archive.histories(progress::bytes).unwrap_or_default();
+    let choices: Vec<_> = histories.iter().map(ToString::to_string).collect();
+    let failed = failed.hint(ONE_SHARD);
+    if choices.len() <= usize::from(archive.is_chosen()) {
+        return failed;
+    }
+    failed.hint(format!(
+        "to choose a history, give {}",
+        choices.join(", or ")
+    ))
+}
+
+/// The shards that have slots at the moment, by name.
+fn replay(
+    loader: &mut Loader<'_>,
+    all: &Archive,
+    destination: &Destination,
+    time_ms: Option<u64>,
+) -> Result<Vec<(Replayed, Share)>> {
+    let selection = if all.is_chosen() {
+        all.select_all(progress::bytes)?
+    } else {
+        all.select(&destination.set, time_ms, progress::bytes)?
+    };
+    let archive = all.only(&selection.timelines);
     if let Some(time_ms) = time_ms
         && time_ms > SystemClock.wall_ms()
         && !matches!(archive.reach(time_ms), Reach::Within | Reach::Reset)
@@ -42,57 +84,37 @@ pub(super) fn load_shards(
         let time = date::iso(time_ms);
         return Err(Failed::refused(format!("{time} is in the future")));
     }
-    let running = match Layout::of(&loader.node) {
-        Ok(Layout::Sharded(shards)) => Some(shards),
-        _ => None,
-    };
-    let running = running.as_ref();
     let asked = time_ms.map_or("the archive's end".to_owned(), date::iso);
-    let (mut shards, mut unsharded) = (Vec::new(), None);
+    let mut shards = Vec::new();
     for (number, (cluster, archive)) in archive.into_clusters().into_iter().enumerate() {
-        let reach = time_ms.map_or(Reach::Within, |time_ms| archive.reach(time_ms));
-        let Some(name) = archive.timelines.iter().find_map(|it| it.shard.clone()) else {
-            unsharded = unsharded.or((!matches!(reach, Reach::Later)).then_some(cluster));
-            continue;
-        };
-        let planned = plan(&archive, time_ms, reach, running);
-        let Some((plan, doubted_end)) = planned.map_err(|it| it.at(&name).hint(ONE_SHARD))? else {
+        let name = archive.timelines.iter().find_map(|it| it.shard.clone());
+        let name = name.expect("only the timelines of shards are selected");
+        let planned = plan(&archive, time_ms, destination);
+        let Some((plan, doubted_end)) = planned.map_err(|it| it.at(&name))? else {
             continue;
         };
         let mut state = loader.scratch(number)?;
         let mut moment = state.replay_shard(&archive, &plan)?;
         moment.is_doubted = doubted_end.is_some();
         state.shrink()?;
-        let shard = Replayed {
+        shards.push(Replayed {
             name,
             cluster,
+            number,
             archive,
             plan,
             state,
             moment,
             doubted_end,
-        };
-        shards.push((number, shard));
+        });
     }
-    // Other clusters may use the same archive.
-    let is_own = |shard: &Replayed| running.is_some_and(|it| shard.belongs_to(it));
-    if shards.iter().any(|(_, shard)| is_own(shard)) {
-        shards.retain(|(_, shard)| is_own(shard));
-    } else if let Some(cluster) = unsharded {
-        return Err(Failed::refused(format!(
-            "the archive holds shards and the cluster {cluster:032x}, and {} is not one of those shards",
-            loader.node
-        ))
-        .hint("nothing was loaded; choose one with --shard or --timeline"));
-    }
-    let moments = Vec::from_iter(shards.iter().map(|(_, shard)| shard.moment.clone()));
+    let moments = Vec::from_iter(shards.iter().map(|shard| shard.moment.clone()));
     let shares =
         divide(&moments, time_ms.is_none(), |slot| loader.wants(slot)).map_err(|reason| {
             Failed::refused(format!("at {asked}, {reason}"))
                 .hint("`kvd archive list` shows the moments of each shard")
-                .hint(ONE_SHARD)
         })?;
-    for ((_, shard), share) in shards.iter().zip(&shares) {
+    for (shard, share) in shards.iter().zip(&shares) {
         let ranges = share.owned.iter().chain(&share.awaited);
         let is_needed = (ranges.flat_map(|range| range.slots())).any(|slot| loader.wants(slot));
         let Some(end) = shard.doubted_end.filter(|_| is_needed) else {
@@ -102,51 +124,36 @@ pub(super) fn load_shards(
             "the timeline of {} ends before {asked}, with {end}",
             shard.name
         );
-        // Its successor did not serve yet, so the archive will never have more for this moment.
-        let is_lost = shards.iter().any(|(_, copy)| {
-            let is_running = running.is_some_and(|it| copy.runs_in(it));
-            copy.name == shard.name && copy.moment.is_fenced && is_running
-        });
-        if !is_lost {
+        if selection.replaced.contains(&shard.plan.timeline) {
+            warn(&format!(
+                "{ends}; that cluster has been replaced, and any later writes of it were not archived"
+            ));
+        } else if all.is_chosen() && !destination.may_write(shard.cluster, shard.plan.timeline) {
+            warn(&format!("{ends}; any later writes of it were not archived"));
+        } else {
             return Err(Failed::refused(format!(
                 "{ends}, and its leader does not confirm that as its last"
             ))
-            .hint("wait for the archive's lag, or choose an earlier time")
-            .hint(ONE_SHARD));
+            .hint("wait for the archive's lag, or choose an earlier time"));
         }
-        warn(&format!(
-            "{ends}; that cluster has been replaced, and any later writes of it were not archived"
-        ));
     }
     let mut shards = Vec::from_iter(shards.into_iter().zip(shares));
     shards.retain(|(_, share)| *share != Share::default());
-    shards.sort_by(|((_, a), _), ((_, b), _)| a.name.cmp(&b.name));
-    for ((number, shard), share) in shards {
-        copy(loader, number, shard, &share)?;
-    }
-    Ok(())
-}
-
-impl Replayed {
-    fn runs_in(&self, running: &Shards) -> bool {
-        let id = format!("{:032x}", self.cluster);
-        running.all.iter().any(|it| it.status.cluster_id == id)
-    }
-
-    fn belongs_to(&self, running: &Shards) -> bool {
-        let set_id = self.moment.set().map(|id| format!("{id:032x}"));
-        self.runs_in(running) || (set_id.is_some() && set_id == running.set_id)
-    }
+    shards.sort_by(|(a, _), (b, _)| a.name.cmp(&b.name));
+    Ok(shards)
 }
 
 /// The way to a shard's state, and [`Replayed::doubted_end`]. `None` if its timelines begin later.
 fn plan(
     archive: &Archive,
     time_ms: Option<u64>,
-    reach: Reach,
-    running: Option<&Shards>,
+    destination: &Destination,
 ) -> Result<Option<(Plan, Option<Point>)>> {
     let moment = time_ms.map_or(Moment::Latest, Moment::Time);
+    let reach = time_ms.map_or(Reach::Within, |time_ms| archive.reach(time_ms));
+    if let Some(time_ms) = time_ms.filter(|_| !matches!(reach, Reach::Later)) {
+        archive.check_one_branch(time_ms)?;
+    }
     let (plan, doubted_end) = match reach {
         Reach::Later => return Ok(None),
         Reach::Reset => {
@@ -155,7 +162,7 @@ fn plan(
         }
         Reach::Within => (archive.plan(moment, progress::bytes)?, None),
         Reach::Ended { timeline, end } => {
-            let is_idle = running.is_some_and(|it| is_idle_since(it, timeline, end.index));
+            let is_idle = destination.is_idle_since(timeline, end.index);
             let plan = archive.plan_in(timeline, end.index, progress::bytes)?;
             (plan, (!is_idle).then_some(end))
         }
@@ -164,28 +171,10 @@ fn plan(
     Ok(Some((plan, doubted_end)))
 }
 
-/// Whether a running shard writes this timeline, and has no entry after `index`.
-fn is_idle_since(shards: &Shards, timeline: u128, index: u64) -> bool {
-    let wanted = [
-        "raft_role:leader".to_owned(),
-        format!("archive_timeline:{timeline:032x}"),
-        format!("raft_last_log_index:{index}"),
-    ];
-    let reachable = shards.all.iter().filter(|shard| shard.status.reachable);
-    reachable.flat_map(|shard| &shard.members).any(|member| {
-        let info = (member.connect(REPLY_TIME))
-            .and_then(|mut client| client.call(&["INFO", "persistence", "raft"]));
-        info.is_ok_and(|info| {
-            wanted
-                .iter()
-                .all(|field| text(&info).lines().any(|it| it == field))
-        })
-    })
-}
-
-fn copy(loader: &mut Loader<'_>, number: usize, shard: Replayed, share: &Share) -> Result {
+fn copy(loader: &mut Loader<'_>, shard: Replayed, share: &Share) -> Result {
     let Replayed {
         name,
+        number,
         archive,
         mut plan,
         state,

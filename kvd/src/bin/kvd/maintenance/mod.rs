@@ -3,8 +3,10 @@
 
 mod acl;
 mod archive;
+mod archive_moment;
 mod archive_shards;
 mod backend;
+mod destination;
 mod load;
 mod load_indexes;
 mod log;
