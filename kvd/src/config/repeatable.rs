@@ -3,7 +3,7 @@
 use std::ffi::OsString;
 use std::time::Duration;
 
-use super::setting::Attribute::{Additive, Defaults, Live, Secret};
+use super::setting::Attribute::{Additive, Defaults, Lenient, Live, Secret};
 use super::syntax::{Form, Invalid, utf8};
 use super::units::parse_size;
 use super::{Setting, Values};
@@ -36,7 +36,7 @@ pub(super) fn rows() -> Vec<Setting> {
             help: "With the class pubsub, close a subscriber whose unread messages exceed HARD, or SOFT \
                for longer than SECONDS; 0 means no limit. Other classes have no effect",
             form: Form::Text("CLASS HARD SOFT SECONDS"),
-            attributes: &[Additive, Live, Defaults("pubsub 32mb 0 0")],
+            attributes: &[Additive, Lenient, Live, Defaults("pubsub 32mb 0 0")],
             get: show_output_limits,
             set: set_output_limits,
         },

@@ -45,7 +45,7 @@ impl NodeConfig {
             mut redis,
             as_redis,
         } = sources.merge()?;
-        values.inert = redis.check(values.maxmemory)?;
+        values.inert = redis.check(values.maxmemory, &mut warnings)?;
         redis.complete(&mut values, &given, as_redis);
         warnings.extend(redis.notice());
         warnings.extend(repeatable::renames_warning(&values));

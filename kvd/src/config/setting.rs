@@ -36,6 +36,9 @@ pub(super) enum Attribute {
     Secret,
     /// At startup a value above the range means the maximum.
     Saturating,
+    /// At startup an invalid value is skipped with a warning, because an earlier release ignored the
+    /// setting and started with any value.
+    Lenient,
     /// It is Redis's name for all or part of the named setting.
     ShorthandFor(&'static str),
     /// The description of a default that depends on other things.

@@ -213,6 +213,21 @@ impl Assignment {
 }
 
 impl Merged {
+    /// An invalid item changes nothing, even if a part of it is valid.
+    fn apply_valid_items(&mut self, assignment: &Assignment) {
+        let (setting, origin) = (assignment.setting, &assignment.origin);
+        for item in assignment.items.chunks(1) {
+            let mut values = self.values.clone();
+            match setting.assign(&mut values, item) {
+                Ok(()) => {
+                    self.values = values;
+                    self.given.push(&setting.name);
+                }
+                Err(reason) => self.warnings.push(format!("{origin}ignoring {reason}")),
+            }
+        }
+    }
+
     /// Applies one source. Within it, a full setting takes precedence over its shorthands.
     fn apply(&mut self, source: &[Assignment]) -> Result<(), ConfigError> {
         let mut shadowed = Vec::new();
@@ -226,6 +241,10 @@ impl Merged {
                 && source.iter().any(|other| other.setting.name == full)
             {
                 shadowed.push((assignment, full));
+                continue;
+            }
+            if setting.is(&Attribute::Lenient) {
+                self.apply_valid_items(assignment);
                 continue;
             }
             setting

@@ -81,7 +81,9 @@ impl Sources {
         }
         if tail.is_empty() && !is_switch {
             // A password or an optional address may start with a dash.
-            let may_dash = is_directive || matches!(&*name, "requirepass" | "bind");
+            let may_dash = is_directive
+                || setting.is_some_and(|setting| setting.is(&Attribute::Lenient))
+                || matches!(&*name, "requirepass" | "bind");
             let is_value = |word: &mut OsString| match name == "save" {
                 true => is_numbers(word),
                 false => {
@@ -89,8 +91,11 @@ impl Sources {
                 }
             };
             values.extend(rest.pop_front_if(is_value));
-            while let Some(word) = rest.pop_front_if(|word| continues(&name, &values, word)) {
-                values.push(word);
+            while rest
+                .front()
+                .is_some_and(|word| continues(&name, &values, word, rest.get(1)))
+            {
+                values.extend(rest.pop_front());
             }
         }
         if is_directive {
@@ -141,9 +146,11 @@ fn is_configuration(path: &Path) -> bool {
     }
 }
 
-/// Whether `word` is a further value of the flag `name`, after `values`.
-fn continues(name: &str, values: &[OsString], word: &OsStr) -> bool {
+/// Whether `word` is a further value of the flag `name`, after `values` and before `next`.
+fn continues(name: &str, values: &[OsString], word: &OsStr, next: Option<&OsString>) -> bool {
     let text = word.to_string_lossy();
+    // A path is the data directory.
+    let is_plain = !is_long_flag(word) && !text.starts_with(['/', '.']);
     match name {
         "bind" | "rdma-bind" => {
             let host = text
@@ -156,15 +163,28 @@ fn continues(name: &str, values: &[OsString], word: &OsStr) -> bool {
         "save" | "oom-score-adj-values" | "latency-tracking-info-percentiles" => is_numbers(word),
         "client-output-buffer-limit" => {
             let classes = ["normal", "pubsub", "replica", "slave"];
-            text.starts_with(|c: char| c.is_ascii_digit())
+            let is_size = |word: &OsStr| {
+                word.as_encoded_bytes()
+                    .first()
+                    .is_some_and(u8::is_ascii_digit)
+            };
+            // Even an invalid limit keeps its four words, so that none becomes the data directory.
+            let given = values.join(" ".as_ref());
+            let is_partial = !given
+                .to_string_lossy()
+                .split_whitespace()
+                .count()
+                .is_multiple_of(4);
+            let is_class = !text.starts_with('-') && next.is_some_and(|next| is_size(next));
+            is_size(word)
+                || is_plain && (is_partial || is_class)
                 || classes.iter().any(|class| text.eq_ignore_ascii_case(class))
         }
         "rename-command" => {
             let lacks_name = matches!(values, [one] if !one.as_encoded_bytes().contains(&b' '));
-            lacks_name && !is_long_flag(word) && !text.starts_with(['/', '.'])
+            lacks_name && is_plain
         }
-        // A path is the data directory.
-        _ => takes_several(name) && !is_long_flag(word) && !text.starts_with(['/', '.']),
+        _ => takes_several(name) && is_plain,
     }
 }
 

@@ -413,12 +413,32 @@ fn the_classes_of_output_limits_add_up() {
     let node = load_with(&text, &["--client-output-buffer-limit", "pubsub 0 0 0"], "").unwrap();
     assert!(shown(&node, name).ends_with("pubsub 0 0 0"));
     assert!(load(format!("{name} normal 1mb 0 0")).unwrap().warnings[0].contains("normal"));
-    for value in ["pubsub 1mb 0", "pubsb 1 0 0", "pubsub much 0 0"] {
-        assert!(
-            load(format!("{name} {value}"))
-                .unwrap_err()
-                .contains("line 1: ")
-        );
+}
+
+#[test]
+fn invalid_values_that_release_0_3_0_ignored_are_warnings() {
+    let limit = "client-output-buffer-limit";
+    for (name, value) in [
+        ("hz", "fast"),
+        ("hz", "-1"),
+        ("replica-priority", "high"),
+        ("slave-priority", "-5"),
+        (limit, "pubsub 32mb 8mb"),
+        (limit, "pubsb 1 0 0"),
+        (limit, "pubsub much -1 never"),
+        (limit, "pubsub 1mb 0 0 master 1 1 1"),
+        (limit, "-none"),
+        (limit, "\"\""),
+    ] {
+        let valid = format!("{limit} pubsub 7 8 9");
+        let flags = format!("--{name} {value} --{valid} ./data");
+        let from_flags = start(&Vec::from_iter(flags.split(' ')), "").unwrap();
+        assert_eq!(from_flags.values.directory, Path::new("./data"));
+        let from_file = load(format!("{valid}\n{name} {value}")).unwrap();
+        for (node, part) in [(from_flags, "ignoring "), (from_file, "line 2: ignoring ")] {
+            assert!(node.warnings[0].contains(part), "{:?}", node.warnings);
+            assert!(shown(&node, limit).ends_with("pubsub 7 8 9"), "{value}");
+        }
     }
 }
 

@@ -21,6 +21,9 @@ const RAFT_PORT_OFFSET: u16 = 10_000;
 /// The most refusals that one message lists.
 const REFUSALS_MAX: usize = 5;
 
+/// Release 0.3.0 started with any value of these parameters, so an invalid one is only a warning.
+const LENIENT: [&str; 3] = ["hz", "replica-priority", "slave-priority"];
+
 /// What a list of directives amounts to. As in Redis, the last one of a name counts.
 #[derive(Default)]
 pub(in crate::config) struct Translation {
@@ -194,6 +197,7 @@ impl Translation {
     pub(in crate::config) fn check(
         &self,
         maxmemory: Option<usize>,
+        warnings: &mut Vec<String>,
     ) -> Result<InertParameters, ConfigError> {
         let (mut refusals, mut inert) = (self.refusals.clone(), InertParameters::default());
         for (name, (at, directive)) in &self.others {
@@ -209,6 +213,11 @@ impl Translation {
                 },
                 _ => match inert.accept(name, &directive.args.join(" ".as_ref()).to_string_lossy())
                 {
+                    Err(why) if LENIENT.contains(&&**name) => {
+                        let place = origin.trim_start_matches("--");
+                        warnings.push(format!("{place}ignoring {name}: {why}"));
+                        None
+                    }
                     Err(why) => Some(format!("{name}: {why}")),
                     Ok(()) if name == "maxmemory-policy" => inert.check_eviction(maxmemory).err(),
                     Ok(()) => None,
