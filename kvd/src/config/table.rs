@@ -131,6 +131,8 @@ settings! {
         /// default. It does not limit the data: no key is evicted or refused
         maxmemory: Option<usize> = None, OffAt("0", Size(0..=U64_MAX)), Live,
             Defaults("a quarter of the machine's memory, or half of a lower cgroup limit");
+        /// Report the memory budget as maxmemory in INFO, instead of 0
+        report_maxmemory: bool = false, Bool, Switch, Live;
         /// Longest time from a start after a crash to the first reply. A longer one makes
         /// checkpoints rarer
         recovery_target: Duration = Duration::from_secs(10), Time(SECOND, 1..=86_400), Live;

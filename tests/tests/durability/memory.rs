@@ -48,6 +48,9 @@ fn config_set_changes_the_budget_and_loses_no_key() {
     assert_eq!(node.info_number("memory_budget"), 16 << 20);
     // The usual alert compares `used_memory` with this field, unless it is 0.
     assert_eq!(node.info_number("maxmemory"), 0);
+    let reply = client.call(&["CONFIG", "SET", "report-maxmemory", "yes"]);
+    assert_eq!(reply, Reply::Ok);
+    assert_eq!(node.info_number("maxmemory"), 16 << 20);
     // The engine's cache and the process have the rest.
     until("the table has shrunk", || {
         node.info_number("backend_table_bytes") <= 4 << 20
@@ -60,6 +63,7 @@ fn config_set_changes_the_budget_and_loses_no_key() {
 
     assert_eq!(client.call(&["CONFIG", "SET", "maxmemory", "0"]), Reply::Ok);
     let default = node.info_number("backend_memory_budget_bytes");
+    assert_eq!(node.info_number("maxmemory"), default);
     assert!((1..=node.info_number("total_system_memory") / 4).contains(&default));
     for (name, value) in [("maxmemory", "much"), ("recovery-target", "0")] {
         assert!(client.call(&["CONFIG", "SET", name, value]).is_error());

@@ -179,15 +179,16 @@ impl<'a, S: Host> Info<'a, S> {
     }
 
     fn memory(&mut self) {
-        let budget = self.shared.host.parts().memory_budget_bytes;
+        let budget = self.shared.replies.budget_bytes() as u64;
+        let reports_budget = self.shared.settings().report_maxmemory;
         for (name, bytes) in [
             ("used_memory", self.usage.resident_bytes),
             ("used_memory_rss", self.usage.resident_bytes),
             ("used_memory_peak", self.usage.resident_peak_bytes),
             ("total_system_memory", self.usage.machine_bytes),
             // Monitors take this for the size at which keys are evicted or writes refused.
-            ("maxmemory", 0),
-            ("memory_budget", budget as u64),
+            ("maxmemory", if reports_budget { budget } else { 0 }),
+            ("memory_budget", budget),
         ] {
             self.field(name, bytes);
             self.field(&format!("{name}_human"), human(bytes));

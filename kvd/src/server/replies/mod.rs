@@ -64,6 +64,11 @@ impl ReplyStore {
         self.budget_bytes.store(bytes, Relaxed);
     }
 
+    /// The node's whole memory budget.
+    pub(super) fn budget_bytes(&self) -> usize {
+        self.budget_bytes.load(Relaxed)
+    }
+
     pub(super) fn leased_bytes(&self) -> usize {
         self.leased_bytes.load(Relaxed)
     }
