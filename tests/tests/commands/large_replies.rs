@@ -4,6 +4,9 @@ use std::path::Path;
 
 use kvd::resp::Reply;
 use kvd_tests::{Client, Node, request, shared, until};
+use rand::SeedableRng as _;
+use rand::distr::{Alphanumeric, SampleString as _};
+use rand::rngs::StdRng;
 
 use super::limits::peak_memory_mib;
 
@@ -168,4 +171,55 @@ fn on_a_full_disk_a_reply_may_take_half_of_the_budget() {
     await_release(&node);
     run(&mut client, "CONFIG SET maxmemory 128mb");
     assert!(run(&mut client, "LRANGE log 0 -1") == log_start(LOG_LEN));
+}
+
+#[test]
+fn on_a_full_disk_a_single_value_of_any_size_is_answered() {
+    let (_shared, temp) = (shared(), tempfile::tempdir().unwrap());
+    let mut node = Node::new(temp.path(), "node0", "redb");
+    node.start();
+    // DUMP must not be able to compress it.
+    let long = Alphanumeric.sample_string(&mut StdRng::seed_from_u64(1), 2 << 20);
+    let fields = format!(" field {}", &long[..100_000]).repeat(20);
+    for write in [
+        format!("SET string {long}"),
+        format!("SETRANGE chunked 100000 {long}"),
+        format!("HSET hash field {long}"),
+        format!("RPUSH list first {long} last"),
+        format!("XADD stream 1{fields}"),
+        format!("JSON.SET document $ \"{long}\""),
+    ] {
+        run(&mut node.client(), &write);
+    }
+    let reads = [
+        "GET string",
+        "GET chunked",
+        "GETRANGE string 1 -2",
+        "MGET absent string absent",
+        "HGET hash field",
+        "HMGET hash field",
+        "HGETALL hash",
+        "HSCAN hash 0",
+        "HRANDFIELD hash 1 WITHVALUES",
+        "LRANGE list 0 -1",
+        "XRANGE stream - +",
+        "XREAD STREAMS stream 0",
+        "JSON.GET document",
+        "DUMP string",
+        "DUMP chunked",
+        "DUMP hash",
+        "DUMP list",
+        "DUMP stream",
+        "DUMP document",
+    ];
+    let expected = reads.map(|line| run(&mut node.client(), line));
+    assert_eq!(node.terminate(), Some(0));
+    let mut node = node.with(&["--maxmemory=1mb", "--min-free-bytes=1000000000000000"]);
+    node.start();
+    let mut client = node.client();
+    for (line, expected) in reads.iter().zip(expected) {
+        assert!(client.call(&words(line)) == expected, "{line}");
+    }
+    assert!(client.call(&words("MGET string string string")).is_error());
+    await_release(&node);
 }

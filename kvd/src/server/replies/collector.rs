@@ -13,6 +13,9 @@ use super::{
 };
 use crate::node::Reading;
 
+/// The most that shares the first and the last piece of a value with it.
+const AROUND_VALUE_BYTES: usize = 2 * OWN_BYTES;
+
 /// Collects the replies of reads on one view. Its methods return `None` for a reply that needs the
 /// spool, on a thread that must not block.
 pub(in crate::server) struct Collector<'a> {
@@ -27,6 +30,10 @@ pub(in crate::server) struct Collector<'a> {
     own_bytes: usize,
     /// The reply that is being written.
     pieces: Pieces,
+    /// The size of its largest value. A read holds a value whole, so a refusal would save no memory.
+    value_bytes: usize,
+    /// What it has leased beyond every limit, for the sake of that value.
+    excess_bytes: usize,
 }
 
 impl<'a> Collector<'a> {
@@ -45,6 +52,8 @@ impl<'a> Collector<'a> {
             bytes: 0,
             own_bytes: OWN_BYTES,
             pieces: Pieces::default(),
+            value_bytes: 0,
+            excess_bytes: 0,
         }
     }
 
@@ -85,6 +94,8 @@ impl<'a> Collector<'a> {
     fn finish(&mut self, written: Result<(), HeldReply>) -> Option<HeldReply> {
         let mut pieces = std::mem::take(&mut self.pieces);
         pieces.list.reverse();
+        self.value_bytes = 0;
+        self.excess_bytes = 0;
         match written {
             _ if self.has_refused_to_block => None,
             Ok(()) => Some(HeldReply::Encoded(pieces)),
@@ -120,6 +131,11 @@ impl<'a> Collector<'a> {
         };
         match self.store.lease_within(piece.len(), WITHOUT_SPOOL_DIVISOR) {
             Some(lease) => Ok(Piece::Memory(piece, Some(lease))),
+            None if self.excess_bytes + piece.len() <= self.value_bytes + AROUND_VALUE_BYTES => {
+                self.excess_bytes += piece.len();
+                let lease = self.store.lease(piece.len());
+                Ok(Piece::Memory(piece, Some(lease)))
+            }
             None => Err(Reply::error(format!(
                 "ERR the reply fits neither in memory nor on disk: {error}; read less at a time, \
                  or raise the memory budget (maxmemory)"
@@ -137,6 +153,10 @@ impl ReplySink for Collector<'_> {
         };
         self.pieces.list.push(piece);
         Ok(())
+    }
+
+    fn expect_value(&mut self, bytes: usize) {
+        self.value_bytes = self.value_bytes.max(bytes);
     }
 
     fn prepend(&mut self, header: OutputBuffer) {

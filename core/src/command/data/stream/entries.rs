@@ -291,8 +291,7 @@ pub(super) fn write_entries(
     stream.for_each(ranks, reverse, |id, fields| {
         reply.array(2)?;
         reply.bulk(id.format(&mut [0; _]))?;
-        reply.array(fields.len() as u64)?;
-        fields.iter().try_for_each(|field| reply.bulk(field))
+        reply.bulks(fields)
     })
 }
 

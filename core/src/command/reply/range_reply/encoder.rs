@@ -19,6 +19,9 @@ pub trait ReplySink {
 
     /// Takes the few bytes that precede all pieces: a length that was not known at the start.
     fn prepend(&mut self, header: OutputBuffer);
+
+    /// The next pieces have one value of this size: a string, an element or a stream entry.
+    fn expect_value(&mut self, _bytes: usize) {}
 }
 
 /// Encodes a reply that is already in memory into `sink`.
@@ -72,7 +75,15 @@ impl Encoder<'_> {
         self.drain_if_full()
     }
 
+    #[inline]
+    pub(super) fn expect_value(&mut self, bytes: usize) {
+        if let Some(sink) = &mut self.sink {
+            sink.expect_value(bytes);
+        }
+    }
+
     pub(super) fn raw(&mut self, bytes: &[u8]) -> Result<(), Reply> {
+        self.expect_value(bytes.len());
         for part in bytes.chunks(PIECE_BYTES) {
             if part.len() < CHAIN_LEN_MIN {
                 self.out.put(part);

@@ -149,6 +149,20 @@ impl<'o> RangeReply<'o> {
         Ok(())
     }
 
+    /// Writes an array of strings that are stored together, as the fields of a stream entry are.
+    pub(crate) fn bulks(&mut self, parts: &[impl AsRef<[u8]>]) -> Written {
+        self.array(parts.len() as u64)?;
+        if let Output::Encoded(encoder) = &mut self.output {
+            encoder.expect_value(
+                parts
+                    .iter()
+                    .map(|part| part.as_ref().len() + PART_BYTES)
+                    .sum(),
+            );
+        }
+        parts.iter().try_for_each(|part| self.bulk(part.as_ref()))
+    }
+
     /// Writes an element that is already built, and that the row's shape does not change.
     pub(crate) fn element(&mut self, element: Reply) -> Written {
         self.count(0, element.bytes() - PART_BYTES)?;
@@ -196,6 +210,7 @@ impl<'o> RangeReply<'o> {
         if offset == 0 {
             self.count(0, len)?;
             if let Output::Encoded(encoder) = &mut self.output {
+                encoder.expect_value(len);
                 encoder.out.put_bulk_header(len);
             }
         }
