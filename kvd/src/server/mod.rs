@@ -135,11 +135,7 @@ impl<S: Host> RespServer<S> {
         }
         run_id.truncate(40);
         configure(&settings, host.audience(), &parts.scripts);
-        let replies = ReplyStore::new(
-            parts.reply_spool,
-            parts.memory_budget_bytes,
-            env.workers.clone(),
-        );
+        let replies = ReplyStore::new(parts.reply_spool, parts.memory_budget_bytes);
         let server = RespServer {
             shared: Arc::new(Shared {
                 set_log_level,

@@ -2,18 +2,27 @@
 //!
 //! All clients share one file, so they need no descriptors of their own. It has no name, so a crash
 //! leaves nothing behind. Pieces are appended, and each becomes a hole once it has been sent.
+//!
+//! One thread makes all calls on the file. If it hangs, reads go on as on a full disk, and keep
+//! neither their workers nor their views.
 
 use std::fs::File;
 use std::os::unix::fs::FileExt as _;
 use std::path::PathBuf;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::{Arc, Mutex, Weak};
+use std::sync::mpsc::{self, RecvTimeoutError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, Weak};
+use std::time::Duration;
 use std::{io, iter};
 
 use kvd_core::resp::OutputBuffer;
 use kvd_plugin_api::{begin_write_out, write_out_pieces};
+use tokio::sync::oneshot;
+use tokio::time::Instant;
 
+use crate::env::{Threads, Worker};
+use crate::log_throttle::Throttle;
 use crate::node::disk::DiskGuard;
 
 /// Pieces begin at multiples of this, so that a hole frees whole blocks.
@@ -25,6 +34,12 @@ const FILE_BYTES_MAX: u64 = 4 << 30;
 /// Up to this much may wait for writeback. More would delay the log's syncs.
 const DIRTY_BYTES_MAX: u64 = 16 << 20;
 
+/// The spool takes no pieces while one of its calls has lasted this long.
+const STALL_TIME: Duration = Duration::from_secs(5);
+
+/// A call on the file. `None` ends the thread.
+type Job = Option<Box<dyn FnOnce() + Send>>;
+
 /// The spool of a node.
 pub struct ReplySpool {
     dir: PathBuf,
@@ -32,12 +47,18 @@ pub struct ReplySpool {
     /// The file and its length. It closes with its last piece.
     current: Mutex<(Weak<File>, u64)>,
     bytes: AtomicU64,
+    /// Started for the first piece.
+    thread: OnceLock<Worker<Job>>,
+    /// When the thread's present call began.
+    busy_since: Mutex<Option<Instant>>,
+    stall_warnings: Throttle,
 }
 
-/// A piece in the spool. Dropping it frees its space, and may block.
+/// A piece in the spool. Dropping it frees its space.
 pub(crate) struct SpooledPiece {
     spool: Arc<ReplySpool>,
-    file: Arc<File>,
+    /// Present until the drop. Closing it may block.
+    file: Option<Arc<File>>,
     offset: u64,
     len: u64,
     /// The file is never synced, so a failed writeback shows only here.
@@ -51,6 +72,9 @@ impl ReplySpool {
             disk,
             current: Mutex::default(),
             bytes: AtomicU64::new(0),
+            thread: OnceLock::new(),
+            busy_since: Mutex::default(),
+            stall_warnings: Throttle::new(1),
         }
     }
 
@@ -66,8 +90,10 @@ impl ReplySpool {
         self.bytes.load(Relaxed)
     }
 
-    /// Blocks. Fails rather than take more than half of the space that is left for writes.
+    /// Blocks, but fails if the disk hangs. Also fails rather than take more than half of the space
+    /// that is left for writes.
     pub(crate) fn write(self: &Arc<Self>, piece: &OutputBuffer) -> io::Result<SpooledPiece> {
+        self.check_stall()?;
         let (len, budget) = (piece.len() as u64, self.disk.budget());
         let spare = budget.available(0).saturating_sub(budget.floor);
         if self.bytes() + 2 * len > spare || !self.disk.spend_on_file(piece.len()) {
@@ -76,25 +102,66 @@ impl ReplySpool {
                 "too little disk space on this node",
             ));
         }
-        let mut spooled = self.allocate(len)?;
-        let (file, mut end) = (&spooled.file, spooled.offset);
-        let mut crc = crc32fast::Hasher::new();
-        for chunk in piece.chunks() {
-            file.write_all_at(chunk, end)?;
-            crc.update(chunk);
-            end += chunk.len() as u64;
+        let bytes = piece.chunks().collect::<Vec<_>>().concat();
+        let crc = crc32fast::hash(&bytes);
+        let (done, written) = mpsc::channel();
+        self.submit(move |spool| drop(done.send(spool.append(&bytes, crc))));
+        loop {
+            match written.recv_timeout(STALL_TIME / 10) {
+                Ok(outcome) => return outcome,
+                Err(RecvTimeoutError::Timeout) => self.check_stall()?,
+                Err(error) => return Err(io::Error::other(error)),
+            }
         }
+    }
+
+    fn check_stall(&self) -> io::Result<()> {
+        if self
+            .busy_since()
+            .is_none_or(|since| since.elapsed() < STALL_TIME)
+        {
+            return Ok(());
+        }
+        let text = "the disk of the reply spool does not answer";
+        if self.stall_warnings.pass(text.to_owned()).is_some() {
+            tracing::warn!(directory = %self.dir.display(), "{text}");
+        }
+        Err(io::Error::new(io::ErrorKind::TimedOut, text))
+    }
+
+    fn busy_since(&self) -> MutexGuard<'_, Option<Instant>> {
+        self.busy_since.lock().expect("no panic while held")
+    }
+
+    fn submit(self: &Arc<Self>, call: impl FnOnce(&Arc<Self>) + Send + 'static) {
+        let thread = self.thread.get_or_init(|| {
+            Worker::<Job>::start(&Threads, "kvd-spool", |jobs| {
+                jobs.into_iter().all(|job| job.map(|call| call()).is_some())
+            })
+        });
+        let spool = self.clone();
+        thread.submit(Some(Box::new(move || {
+            *spool.busy_since() = Some(Instant::now());
+            call(&spool);
+            *spool.busy_since() = None;
+        })));
+    }
+
+    fn append(self: &Arc<Self>, bytes: &[u8], crc: u32) -> io::Result<SpooledPiece> {
+        let len = bytes.len() as u64;
+        let spooled = self.allocate(len, crc)?;
+        let (file, end) = (spooled.file(), spooled.offset + len);
+        file.write_all_at(bytes, spooled.offset)?;
         if self.bytes() > DIRTY_BYTES_MAX {
             begin_write_out(file, spooled.offset..end)?;
             if let Some(earlier) = spooled.offset.checked_sub(DIRTY_BYTES_MAX) {
                 write_out_pieces(file, iter::once(earlier..earlier + len), 0.0)?;
             }
         }
-        spooled.crc = crc.finalize();
         Ok(spooled)
     }
 
-    fn allocate(self: &Arc<Self>, len: u64) -> io::Result<SpooledPiece> {
+    fn allocate(self: &Arc<Self>, len: u64, crc: u32) -> io::Result<SpooledPiece> {
         let mut current = self.current.lock().expect("no panic while held");
         let (file, offset) = match current.0.upgrade() {
             Some(file) if current.1 < FILE_BYTES_MAX => (file, current.1),
@@ -107,19 +174,38 @@ impl ReplySpool {
         self.bytes.fetch_add(len, Relaxed);
         Ok(SpooledPiece {
             spool: self.clone(),
-            file,
+            file: Some(file),
             offset,
             len,
-            crc: 0,
+            crc,
         })
     }
 }
 
+impl Drop for ReplySpool {
+    fn drop(&mut self) {
+        if let Some(thread) = self.thread.get() {
+            thread.submit(None);
+        }
+    }
+}
+
 impl SpooledPiece {
-    /// Blocks.
-    pub(crate) fn take(self) -> io::Result<Vec<u8>> {
+    /// Has the piece read and freed.
+    pub(crate) fn take(self) -> oneshot::Receiver<io::Result<Vec<u8>>> {
+        let (done, read) = oneshot::channel();
+        let spool = self.spool.clone();
+        spool.submit(move |_| drop(done.send(self.read())));
+        read
+    }
+
+    fn file(&self) -> &Arc<File> {
+        self.file.as_ref().expect("only the drop takes it")
+    }
+
+    fn read(self) -> io::Result<Vec<u8>> {
         let mut bytes = vec![0; self.len as usize];
-        self.file.read_exact_at(&mut bytes, self.offset)?;
+        self.file().read_exact_at(&mut bytes, self.offset)?;
         if crc32fast::hash(&bytes) != self.crc {
             return Err(io::Error::new(
                 io::ErrorKind::InvalidData,
@@ -132,14 +218,18 @@ impl SpooledPiece {
 
 impl Drop for SpooledPiece {
     fn drop(&mut self) {
-        // A file system without holes frees the space when the file closes.
-        #[cfg(target_os = "linux")]
-        {
-            use rustix::fs::{FallocateFlags, fallocate};
-            let hole = FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE;
-            let len = self.len.next_multiple_of(ALIGNMENT);
-            let _ = fallocate(&*self.file, hole, self.offset, len);
-        }
+        let (file, offset) = (self.file.take(), self.offset);
+        let len = self.len.next_multiple_of(ALIGNMENT);
+        self.spool.submit(move |_| {
+            // A file system without holes frees the space when the file closes.
+            #[cfg(target_os = "linux")]
+            if let Some(file) = &file {
+                use rustix::fs::{FallocateFlags, fallocate};
+                let hole = FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE;
+                let _ = fallocate(file, hole, offset, len);
+            }
+            drop(file);
+        });
         self.spool.bytes.fetch_sub(self.len, Relaxed);
     }
 }
@@ -159,14 +249,17 @@ mod tests {
         let temp = tempfile::tempdir().unwrap();
         let spool = Arc::new(ReplySpool::with_floor(temp.path(), 0));
         let [first, second, third] = [1, 2, 3].map(|byte| spool.write(&piece(byte, 5000)).unwrap());
-        assert!(Arc::ptr_eq(&first.file, &third.file));
+        assert!(Arc::ptr_eq(first.file(), third.file()));
         let names = std::fs::read_dir(temp.path()).unwrap();
         assert!(names.flatten().all(|file| file.file_name() == "BALLAST"));
         drop(second);
         assert_eq!(spool.bytes(), 10_000);
-        assert_eq!(third.take().unwrap(), [3; 5000]);
-        assert_eq!(first.take().unwrap(), [1; 5000]);
+        assert_eq!(third.read().unwrap(), [3; 5000]);
+        assert_eq!(first.read().unwrap(), [1; 5000]);
         assert_eq!(spool.bytes(), 0);
+        let (done, freed) = mpsc::channel();
+        spool.submit(move |_| done.send(()).unwrap());
+        freed.recv().unwrap();
         assert_eq!(spool.current.lock().unwrap().0.strong_count(), 0);
     }
 
@@ -175,8 +268,8 @@ mod tests {
         let temp = tempfile::tempdir().unwrap();
         let spool = Arc::new(ReplySpool::with_floor(temp.path(), 0));
         let spooled = spool.write(&piece(1, 5000)).unwrap();
-        spooled.file.write_all_at(&[0], 77).unwrap();
-        assert!(spooled.take().is_err());
+        spooled.file().write_all_at(&[0], 77).unwrap();
+        assert!(spooled.read().is_err());
     }
 
     #[test]

@@ -5,7 +5,6 @@ use kvd_core::resp::Reply;
 
 use super::Connection;
 use super::socket::Disconnected;
-use crate::env;
 use crate::node::SpooledPiece;
 use crate::server::Host;
 use crate::server::replies::{HeldReply, Piece};
@@ -49,9 +48,8 @@ impl<S: Host> Connection<S> {
         if self.session.entry.is_killed() {
             return Err(Disconnected);
         }
-        let workers = self.session.shared.env.workers.clone();
-        let read = env::blocking(&*workers, move || piece.take()).await;
-        let bytes = read.ok_or(Disconnected)?.map_err(|error| {
+        let read = piece.take().await.map_err(|_| Disconnected)?;
+        let bytes = read.map_err(|error| {
             tracing::error!(%error, client = %self.session.entry.addr, "failed to read a spooled reply");
             Disconnected
         })?;

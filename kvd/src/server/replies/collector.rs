@@ -122,11 +122,7 @@ impl<'a> Collector<'a> {
         }
         self.reading.become_long();
         let error = match spool.write(&piece) {
-            Ok(spooled) => {
-                let workers = &self.store.workers;
-                self.pieces.workers.get_or_insert_with(|| workers.clone());
-                return Ok(Piece::Spooled(spooled));
-            }
+            Ok(spooled) => return Ok(Piece::Spooled(spooled)),
             Err(error) => error,
         };
         match self.store.lease_within(piece.len(), WITHOUT_SPOOL_DIVISOR) {

@@ -17,7 +17,6 @@ use kvd_core::resp::{OutputBuffer, Protocol, Reply};
 use smallvec::SmallVec;
 
 pub(super) use self::collector::Collector;
-use crate::env::Workers;
 use crate::node::{ReplySpool, SpooledPiece};
 
 /// The replies that a connection holds without a lease.
@@ -35,7 +34,6 @@ const WITHOUT_SPOOL_DIVISOR: usize = 2;
 /// The memory and the spool that all connections share.
 pub(super) struct ReplyStore {
     spool: Option<Arc<ReplySpool>>,
-    workers: Arc<dyn Workers>,
     budget_bytes: AtomicUsize,
     leased_bytes: AtomicUsize,
 }
@@ -47,14 +45,9 @@ pub(super) struct Lease {
 }
 
 impl ReplyStore {
-    pub(super) fn new(
-        spool: Option<ReplySpool>,
-        budget_bytes: usize,
-        workers: Arc<dyn Workers>,
-    ) -> Self {
+    pub(super) fn new(spool: Option<ReplySpool>, budget_bytes: usize) -> Self {
         ReplyStore {
             spool: spool.map(Arc::new),
-            workers,
             budget_bytes: AtomicUsize::new(budget_bytes),
             leased_bytes: AtomicUsize::new(0),
         }
@@ -141,8 +134,6 @@ impl HeldReply {
 pub(super) struct Pieces {
     /// The last piece first, once the reply is complete.
     list: SmallVec<[Piece; 1]>,
-    /// Frees the spooled pieces that are never sent.
-    workers: Option<Arc<dyn Workers>>,
 }
 
 pub(super) enum Piece {
@@ -155,17 +146,5 @@ impl Iterator for Pieces {
 
     fn next(&mut self) -> Option<Piece> {
         self.list.pop()
-    }
-}
-
-impl Drop for Pieces {
-    fn drop(&mut self) {
-        if let Some(workers) = &self.workers
-            && !self.list.is_empty()
-            && tokio::runtime::Handle::try_current().is_ok()
-        {
-            let list = std::mem::take(&mut self.list);
-            workers.run(Box::new(move || drop(list)));
-        }
     }
 }

@@ -5,7 +5,6 @@ use std::path::Path;
 use kvd_core::storage::{MemoryEngine, Store};
 
 use super::*;
-use crate::env::Threads;
 use crate::node::Reading;
 
 const MIB: usize = 1 << 20;
@@ -14,7 +13,7 @@ const MIB: usize = 1 << 20;
 fn store(dir: &Path, has_space: bool) -> Arc<ReplyStore> {
     let floor = if has_space { 0 } else { u64::MAX / 4 };
     let spool = ReplySpool::with_floor(dir, floor);
-    Arc::new(ReplyStore::new(Some(spool), 16 * MIB, Arc::new(Threads)))
+    Arc::new(ReplyStore::new(Some(spool), 16 * MIB))
 }
 
 fn reading() -> Reading {
@@ -38,7 +37,7 @@ fn bytes_of(held: HeldReply) -> Vec<u8> {
         HeldReply::Built(reply, _) => resp::write(&reply, Protocol::Resp2, &mut out),
         HeldReply::Encoded(pieces) => pieces.for_each(|piece| match piece {
             Piece::Memory(bytes, _) => out.append(bytes),
-            Piece::Spooled(spooled) => out.put(&spooled.take().unwrap()),
+            Piece::Spooled(spooled) => out.put(&spooled.take().blocking_recv().unwrap().unwrap()),
         }),
     }
     out.chunks().collect::<Vec<_>>().concat()
