@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 use std::io::{self, Write};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 /// The queue drops its oldest lines above this size.
 const QUEUE_BYTES_MAX: usize = 1 << 20;
@@ -13,6 +13,11 @@ const FLUSH_TIME: Duration = Duration::from_secs(1);
 
 /// The pause before retrying a full non-blocking pipe.
 const RETRY_PAUSE: Duration = Duration::from_millis(10);
+
+/// Callers together wait at most this long for their lines in each period. It is far less than an
+/// election timeout, because the Raft thread logs too.
+const WAIT_TIME_MAX: Duration = Duration::from_millis(100);
+const WAIT_PERIOD: Duration = Duration::from_secs(1);
 
 pub(crate) struct LineQueue {
     state: Mutex<State>,
@@ -27,6 +32,11 @@ struct State {
     /// Dropped lines that the output does not mention yet.
     unreported: u64,
     is_writing: bool,
+    /// A wait has timed out, and the queue has not drained since.
+    is_behind: bool,
+    period_began: Option<Instant>,
+    /// The time that callers have waited in this period.
+    waited: Duration,
 }
 
 #[expect(
@@ -66,14 +76,35 @@ impl LineQueue {
         self.changed.notify_all();
     }
 
+    /// Waits until the queued lines are written, unless the output is slow.
+    pub(crate) fn wait_briefly(&self) {
+        let (mut state, now) = (self.lock(), Instant::now());
+        if state
+            .period_began
+            .is_none_or(|began| now - began >= WAIT_PERIOD)
+        {
+            state.period_began = Some(now);
+            state.waited = Duration::ZERO;
+        }
+        if state.is_behind {
+            return;
+        }
+        let left = WAIT_TIME_MAX.saturating_sub(state.waited);
+        let waited = self
+            .changed
+            .wait_timeout_while(state, left, |state| state.is_busy());
+        let mut state = waited.unwrap_or_else(PoisonError::into_inner).0;
+        state.waited += now.elapsed();
+        state.is_behind = state.is_busy();
+    }
+
     /// Waits a bounded time for the queue to drain. A slow reader loses the backlog, so that it
     /// still gets the last line.
     pub(crate) fn flush(&self) {
         for _ in 0..2 {
-            let is_busy = |state: &mut State| state.is_writing || !state.lines.is_empty();
             let waited = self
                 .changed
-                .wait_timeout_while(self.lock(), FLUSH_TIME, is_busy);
+                .wait_timeout_while(self.lock(), FLUSH_TIME, |state| state.is_busy());
             self.shrink(&mut waited.unwrap_or_else(PoisonError::into_inner).0, 0);
         }
     }
@@ -114,6 +145,7 @@ impl LineQueue {
             (self.on_drop)();
         }
         state.is_writing = false;
+        state.is_behind &= state.is_busy();
         self.changed.notify_all();
     }
 
@@ -123,6 +155,10 @@ impl LineQueue {
 }
 
 impl State {
+    fn is_busy(&self) -> bool {
+        self.is_writing || !self.lines.is_empty()
+    }
+
     fn pop(&mut self) -> Vec<u8> {
         let line = self.lines.pop_front().unwrap_or_default();
         self.bytes -= line.len();

@@ -1,14 +1,16 @@
-//! A node's log on standard error or in a file, and the process's exit path. Neither waits for a reader.
+//! A node's log on standard error or in a file, and the process's exit path. Neither hangs with the
+//! output.
 //!
-//! Pipes, sockets and terminals are written through a [`LineQueue`]. A regular file has no reader
-//! to wait for and is written directly, so its last lines survive `kill -9` or a crashing plugin.
+//! Each output is written through a [`LineQueue`]. The caller waits briefly for a regular file, so that
+//! its last lines survive `kill -9` or a crashing plugin.
 
 use std::fs::File;
 use std::io::{self, IsTerminal as _, Write};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, OnceLock, mpsc};
 use std::thread::{self, ThreadId};
+use std::time::Duration;
 
 use kvd::config::{LogFormat, LogLevel};
 use kvd::exit;
@@ -26,13 +28,18 @@ use tracing_subscriber::{Layer as _, Registry, reload};
 use crate::line_queue::LineQueue;
 use crate::plugin::built_in;
 
+/// How long a start waits for the log file to open.
+const OPEN_TIME_MAX: Duration = Duration::from_secs(1);
+
 static FILTER: OnceLock<reload::Handle<Targets, Registry>> = OnceLock::new();
 
 static FORMAT: OnceLock<LogFormat> = OnceLock::new();
 
-static QUEUE: OnceLock<Arc<LineQueue>> = OnceLock::new();
+static STDERR: OnceLock<Arc<LineQueue>> = OnceLock::new();
 
-static LOGFILE: OnceLock<PathBuf> = OnceLock::new();
+static STDERR_IS_FILE: AtomicBool = AtomicBool::new(false);
+
+static LOGFILE: OnceLock<Arc<LineQueue>> = OnceLock::new();
 
 /// Until the node serves, and when it fails, standard error gets a copy of the file's lines.
 static COPIES_TO_STDERR: AtomicBool = AtomicBool::new(true);
@@ -65,23 +72,57 @@ pub(crate) fn start(level: LogLevel, format: LogFormat, file: Option<&Path>) -> 
         .init();
     exit_on_panic();
     if let Some(path) = file {
-        use_file(path);
+        use_file(path)?;
     }
     Ok(())
 }
 
-fn use_file(path: &Path) {
-    // Names such as /dev/stdout are streams, which need the queue.
+fn use_file(path: &Path) -> io::Result<()> {
+    let ((done, checked), own) = (mpsc::channel(), path.to_owned());
+    #[expect(clippy::disallowed_methods, reason = "there is no node yet")]
+    thread::Builder::new().spawn(move || drop(done.send(check_file(&own))))?;
+    match checked.recv_timeout(OPEN_TIME_MAX) {
+        Ok(Ok(true)) => {}
+        Ok(Ok(false)) => return Ok(()),
+        Ok(Err(error)) => {
+            tracing::warn!(logfile = %path.display(), %error, "logging to standard error while the file cannot be opened");
+        }
+        Err(_) => tracing::warn!(logfile = %path.display(), "the log file does not answer"),
+    }
+    let queue = LineQueue::start(
+        LogFile(path.to_owned()),
+        count_dropped_log_line,
+        dropped_notice,
+    )?;
+    LOGFILE.get_or_init(|| queue);
+    Ok(())
+}
+
+/// Creates the file. Returns false for a stream such as /dev/stdout, which means standard error.
+fn check_file(path: &Path) -> io::Result<bool> {
     let is_stream = path
         .metadata()
         .is_ok_and(|file| !file.is_file() && !file.is_dir());
     if is_stream && path != Path::new("/dev/null") {
-        return;
+        return Ok(false);
     }
-    if let Err(error) = append(path, b"") {
-        tracing::warn!(logfile = %path.display(), %error, "logging to standard error while the file cannot be opened");
+    append(path, b"").map(|()| true)
+}
+
+/// The lines that it cannot take go to standard error.
+struct LogFile(PathBuf);
+
+impl Write for LogFile {
+    fn write(&mut self, lines: &[u8]) -> io::Result<usize> {
+        if append(&self.0, lines).is_err() && !COPIES_TO_STDERR.load(Relaxed) {
+            print_to_stderr(lines);
+        }
+        Ok(lines.len())
     }
-    LOGFILE.get_or_init(|| path.to_owned());
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
 }
 
 /// Opens the file for each line, as Redis does, so that its rotation needs no signal.
@@ -108,12 +149,12 @@ pub(crate) fn set_level(level: LogLevel) {
 
 /// Keeps [`print()`] from blocking from now on.
 pub(crate) fn detach_stderr() -> io::Result<()> {
-    let stat = rustix::fs::fstat(io::stderr());
-    if QUEUE.get().is_none()
-        && !stat.is_ok_and(|stat| FileType::from_raw_mode(stat.st_mode) == FileType::RegularFile)
-    {
+    if STDERR.get().is_none() {
+        let kind =
+            rustix::fs::fstat(io::stderr()).map(|stat| FileType::from_raw_mode(stat.st_mode));
+        STDERR_IS_FILE.store(kind == Ok(FileType::RegularFile), Relaxed);
         let queue = LineQueue::start(io::stderr(), count_dropped_log_line, dropped_notice)?;
-        QUEUE.get_or_init(|| queue);
+        STDERR.get_or_init(|| queue);
     }
     Ok(())
 }
@@ -126,15 +167,23 @@ pub(crate) fn print(lines: impl AsRef<[u8]>) {
     {
         return;
     }
-    let is_in_file = LOGFILE
-        .get()
-        .is_some_and(|path| append(path, lines.as_ref()).is_ok());
-    if is_in_file && !COPIES_TO_STDERR.load(Relaxed) {
-        return;
+    if let Some(file) = LOGFILE.get() {
+        file.push(lines.as_ref().to_vec());
+        file.wait_briefly();
+        if !COPIES_TO_STDERR.load(Relaxed) {
+            return;
+        }
     }
-    if let Some(queue) = QUEUE.get() {
-        queue.push(lines.as_ref().to_vec());
-    } else if io::stderr().write_all(lines.as_ref()).is_err() {
+    print_to_stderr(lines.as_ref());
+}
+
+fn print_to_stderr(lines: &[u8]) {
+    if let Some(queue) = STDERR.get() {
+        queue.push(lines.to_vec());
+        if STDERR_IS_FILE.load(Relaxed) {
+            queue.wait_briefly();
+        }
+    } else if io::stderr().write_all(lines).is_err() {
         count_dropped_log_line();
     }
 }
@@ -160,7 +209,7 @@ pub(crate) fn exit_with(code: i32, report: impl FnOnce()) -> ! {
     }
     COPIES_TO_STDERR.store(true, Relaxed);
     report();
-    if let Some(queue) = QUEUE.get() {
+    for queue in [LOGFILE.get(), STDERR.get()].into_iter().flatten() {
         queue.flush();
     }
     std::process::exit(code)
@@ -181,7 +230,7 @@ impl Write for Stderr {
 }
 
 fn dropped_notice(lines: u64) -> String {
-    let message = "log lines were dropped because standard error was blocked";
+    let message = "log lines were dropped because the output was blocked";
     if is_json() {
         let line = json!({"timestamp": now(), "level": "WARN", "message": message, "lines": lines});
         return format!("{line}\n");
