@@ -5,6 +5,7 @@
 
 mod clock;
 mod descriptors;
+mod lane;
 mod memory;
 mod net;
 mod tasks;
@@ -24,6 +25,7 @@ use tokio::sync::oneshot;
 pub use self::clock::SystemClock;
 pub(crate) use self::descriptors::DescriptorBudget;
 pub use self::descriptors::raise_descriptor_limit;
+pub(crate) use self::lane::{Lane, NotingProgress, note_progress};
 pub(crate) use self::memory::MemoryLimits;
 pub use self::net::Tcp;
 pub(crate) use self::tasks::scoped_rng;

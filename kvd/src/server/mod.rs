@@ -52,7 +52,7 @@ pub use crate::compat::server::{Server, serve};
 pub use crate::compat::service::Service;
 pub use crate::compat::settings::ServerSettings;
 use crate::config::{LogLevel, Values};
-use crate::env::{DescriptorBudget, Env, Stream};
+use crate::env::{DescriptorBudget, Env, Lane, Stream};
 use crate::log_throttle::Throttle;
 use crate::metrics::Metrics;
 use crate::push::Audience;
@@ -109,6 +109,8 @@ struct Shared<S> {
     /// Whether a connection has a backup open.
     backup_open: Arc<AtomicBool>,
     backups: Mutex<Backups>,
+    /// The calls on the backup directory.
+    backup_calls: Lane,
     slow_log: SlowLog,
     spikes: Spikes,
     run_id: String,
@@ -148,6 +150,7 @@ impl<S: Host> RespServer<S> {
                 changing: Mutex::default(),
                 settings_changes: AtomicU64::new(0),
                 backups: Mutex::new(Backups::new(env.clock.wall_ms())),
+                backup_calls: Lane::new(env.workers.clone(), 1),
                 env,
                 next_id: AtomicU64::new(1),
                 clients: Mutex::default(),
@@ -178,8 +181,7 @@ impl<S: Host> RespServer<S> {
     /// [`stop`](Self::stop).
     #[doc(hidden)]
     pub async fn start_background_tasks(&self) {
-        self.shared.find_last_backup().await;
-        crate::env::spawn(self.shared.clone().schedule_backups());
+        self.shared.start_backups().await;
         crate::env::spawn(self.shared.clone().watch_leader());
         crate::env::spawn(self.shared.clone().watch_members());
         crate::env::spawn(self.shared.clone().watch_quorum());

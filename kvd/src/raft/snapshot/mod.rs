@@ -30,6 +30,7 @@ use kvd_plugin_api::write_out;
 use self::spool::{SnapshotMeta, SnapshotSink, Spool, SpoolWriter};
 use self::writeback::WritebackFile;
 use super::types::LogId;
+use crate::env::NotingProgress;
 use crate::fs::sync_dir;
 use crate::raft::apply::position::Position;
 
@@ -278,13 +279,13 @@ pub(crate) fn replace(file: impl io::Read, mark: &Mark, store: &Store) -> io::Re
 ///
 /// It is damaged, or could not be read.
 pub fn verify(path: &Path) -> io::Result<Mark> {
-    Ok(verify_through(path, |file| file)?.mark)
+    Ok(verify_through(path, NotingProgress)?.mark)
 }
 
 /// As [`verify`], and returns the replicated time, the number of keys and the shard too.
 #[doc(hidden)]
 pub fn describe(path: &Path) -> io::Result<(Mark, u64, u64, Option<Label>)> {
-    let (header, label) = check_file(path, |mut file| Label::verify(&mut file))?;
+    let (header, label) = check_file(path, |file| Label::verify(&mut NotingProgress(file)))?;
     let time_ms = Position::time_of(&header.mark);
     Ok((header.mark, time_ms, header.keys, label))
 }

@@ -44,6 +44,7 @@ impl Write for WritebackFile {
             let [from, to] = [self.out, self.len].map(|at| at.saturating_sub(IN_FLIGHT_MAX));
             write_out_pieces(&self.file, iter::once(from..to), 0.0)?;
             self.out = self.len;
+            crate::env::note_progress();
         }
         Ok(written)
     }

@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use x509_cert::der::DateTime;
 
+use crate::env::note_progress;
 use crate::fs::sync_dir;
 use crate::raft::snapshot::spool::Spool;
 use crate::raft::{NodeId, snapshot};
@@ -45,6 +46,7 @@ impl BackupDir {
         let mut files = Vec::new();
         for entry in fs::read_dir(&self.path)? {
             let entry = entry?;
+            note_progress();
             if let Some((time_ms, index)) =
                 entry.file_name().to_str().and_then(|name| self.parse(name))
                 && let Ok(metadata) = entry.metadata()
@@ -99,7 +101,7 @@ impl BackupDir {
         older
             .rev()
             .skip(keep.saturating_sub(1))
-            .try_for_each(|file| fs::remove_file(file.path))
+            .try_for_each(|file| fs::remove_file(file.path).map(|()| note_progress()))
     }
 
     fn name(&self, time_ms: u64, index: u64) -> Option<String> {

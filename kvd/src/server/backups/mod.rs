@@ -7,7 +7,7 @@ use std::sync::{Arc, MutexGuard};
 use std::time::Duration;
 
 use kvd_core::resp::Reply;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
 use self::directory::{BackupDir, BackupFile};
 use super::{Host, Shared};
@@ -22,6 +22,15 @@ const RETRY: Duration = Duration::from_secs(300);
 
 /// A backup may take this long, or its interval, before the status calls it overdue.
 const DURATION_MAX: Duration = Duration::from_secs(300);
+
+/// The same for BGSAVE without a schedule.
+const UNSCHEDULED_DURATION_MAX: Duration = Duration::from_secs(3600);
+
+/// The directory counts as hung when a call has lasted this long.
+const STALL_TIME: Duration = Duration::from_secs(10);
+
+/// How long a start waits for the directory.
+const START_WAIT: Duration = Duration::from_secs(2);
 
 /// The state of this node's backups.
 #[derive(Default)]
@@ -72,14 +81,17 @@ impl Backups {
         }
     }
 
-    /// Why the last backup failed, or that the running one takes too long, as on a hung mount.
+    /// Why the last backup failed, or that the running one takes too long.
     fn problem(&self, interval: Option<Duration>) -> Option<String> {
         if let Some((_, error)) = &self.failure {
             return Some(error.replace(char::is_control, " "));
         }
         let running = self.running_since?.elapsed();
-        (running > interval?.max(DURATION_MAX))
-            .then(|| format!("a backup has been running for {} s", running.as_secs()))
+        (running
+            > interval
+                .unwrap_or(UNSCHEDULED_DURATION_MAX)
+                .max(DURATION_MAX))
+        .then(|| format!("a backup has been running for {} s", running.as_secs()))
     }
 
     fn finish(&mut self, outcome: io::Result<(BackupFile, bool)>) {
@@ -106,13 +118,24 @@ impl<S: Host> Shared<S> {
         self.backups.lock().expect("no panic while held")
     }
 
+    /// Starts the schedule. Returns when the newest backup is known, unless the directory hangs.
+    pub(super) async fn start_backups(self: &Arc<Self>) {
+        let shared = self.clone();
+        let found = env::spawn(async move {
+            shared.find_last_backup().await;
+            env::spawn(shared.schedule_backups());
+        });
+        env::spawn(self.clone().watch_backups());
+        drop(timeout(START_WAIT, found).await);
+    }
+
     /// Looks up the newest backup on disk, so that its age and the schedule survive a restart.
-    pub(super) async fn find_last_backup(&self) {
+    async fn find_last_backup(&self) {
         let dir = self.backup_dir();
         let (path, node) = (dir.path.clone(), dir.node);
         let find =
             move || Ok::<_, io::Error>(dir.list()?.pop().map(|last| (last.is_empty(), last)));
-        let last = match env::blocking(&*self.env.workers, find).await {
+        let last = match self.backup_calls.run(find).await {
             Some(Ok(last)) => last,
             Some(Err(error)) if error.kind() != io::ErrorKind::NotFound => {
                 let directory = path.display().to_string();
@@ -127,7 +150,7 @@ impl<S: Host> Shared<S> {
     }
 
     /// Starts each backup that is due, until the server stops.
-    pub(super) async fn schedule_backups(self: Arc<Self>) {
+    async fn schedule_backups(self: Arc<Self>) {
         while !self.is_stopping() {
             if let Some(interval) = self.settings().backup_interval {
                 let status = self.host.status();
@@ -144,13 +167,38 @@ impl<S: Host> Shared<S> {
                     self.start_backup();
                 }
             }
+            sleep(POLL).await;
+        }
+    }
+
+    /// Keeps the status current, also while the schedule waits for the directory.
+    async fn watch_backups(self: Arc<Self>) {
+        let mut was_stalled = false;
+        while !self.is_stopping() {
+            let stall = self.backup_stall();
+            if !was_stalled && let Some(stall) = &stall {
+                tracing::error!(directory = %self.backup_dir().path.display(), "{stall}");
+            }
+            was_stalled = stall.is_some();
             self.report_backups(&self.backups());
             sleep(POLL).await;
         }
     }
 
+    fn backup_stall(&self) -> Option<String> {
+        let time = self.backup_calls.stalled_for();
+        let seconds = time.as_secs();
+        (time >= STALL_TIME)
+            .then(|| format!("the backup directory has not answered for {seconds} s"))
+    }
+
+    fn backup_problem(&self, backups: &Backups) -> Option<String> {
+        self.backup_stall()
+            .or_else(|| backups.problem(self.settings().backup_interval))
+    }
+
     fn report_backups(&self, backups: &Backups) {
-        let problem = backups.problem(self.settings().backup_interval);
+        let problem = self.backup_problem(backups);
         *(self.metrics.backup_error.lock()).expect("no panic while held") = problem;
     }
 
@@ -190,7 +238,7 @@ impl<S: Host> Shared<S> {
             let is_empty = file.is_empty();
             Ok((file, is_empty))
         };
-        let stored = env::blocking(&*self.env.workers, store).await;
+        let stored = self.backup_calls.run(store).await;
         stored.ok_or(io::ErrorKind::Interrupted)?
     }
 
@@ -213,7 +261,7 @@ impl<S: Host> Shared<S> {
         let (index, time_ms, bytes) =
             last.map_or((0, 0, 0), |last| (last.index, last.time_ms, last.bytes));
         let file = last.map(|last| last.path.display().to_string());
-        let error = backups.failure.as_ref().map(|(_, error)| error.clone());
+        let error = self.backup_problem(&backups);
         let status = if error.is_some() { "err" } else { "ok" };
         let running = backups.running_since.map(|since| since.elapsed());
         let seconds = |time: Option<Duration>| {
