@@ -7,6 +7,7 @@ use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
 
 use super::{Fill, Object, Objects};
+use crate::env::{NotingProgress, note_progress};
 use crate::fs::sync_dir;
 
 const PARTIAL: &str = ".partial-";
@@ -28,6 +29,7 @@ fn names_in(folder: &Path) -> io::Result<Vec<String>> {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Vec::new()),
         entries => entries.map_err(at(folder))?,
     };
+    let entries = entries.inspect(|_| note_progress());
     let names = entries.map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned()));
     names.collect::<io::Result<_>>().map_err(at(folder))
 }
@@ -66,6 +68,7 @@ impl Objects for Directory {
             .into_iter()
             .filter(|name| **name > *after)
         {
+            note_progress();
             let path = folder.join(&name);
             match fs::metadata(&path) {
                 Err(error) if error.kind() == ErrorKind::NotFound => {}
@@ -84,7 +87,7 @@ impl Objects for Directory {
     fn read(&self, path: &str) -> io::Result<Box<dyn Read + '_>> {
         let path = self.root.join(path);
         let file = File::open(&path).map_err(at(&path))?;
-        Ok(Box::new(BufReader::new(file)))
+        Ok(Box::new(BufReader::new(NotingProgress(file))))
     }
 
     fn write(&self, path: &str, fill: Fill<'_>) -> io::Result<()> {
@@ -113,6 +116,7 @@ impl Objects for Directory {
         let paths = Vec::from_iter(paths.iter().map(|path| self.root.join(path)));
         for same_folder in paths.chunk_by(|a, b| a.parent() == b.parent()) {
             for path in same_folder {
+                note_progress();
                 match fs::remove_file(path) {
                     Err(error) if error.kind() == ErrorKind::NotFound => {}
                     removed => removed.map_err(at(path))?,
@@ -141,7 +145,7 @@ impl Write for Reserving<'_> {
                 return Err(io::Error::new(ErrorKind::StorageFull, text));
             }
         }
-        self.file.write(bytes)
+        self.file.write(bytes).inspect(|_| note_progress())
     }
 
     fn flush(&mut self) -> io::Result<()> {

@@ -23,6 +23,8 @@ pub(super) const LOCKED: ErrorKind = ErrorKind::ResourceBusy;
 static RUNTIME: LazyLock<io::Result<Runtime>> = LazyLock::new(|| {
     let mut builder = Builder::new_multi_thread();
     builder.worker_threads(1).thread_name("kvd-archive");
+    // Each retry leaves a thread behind while the resolver hangs.
+    builder.max_blocking_threads(16);
     builder.enable_all().build()
 });
 

@@ -110,7 +110,7 @@ impl Archiver {
 
     pub(super) async fn applied_cursor(&self) -> io::Result<Cursor> {
         let state = self.core.machine.store().clone();
-        let mark = self.on_worker(move || state.mark().map_err(io::Error::other));
+        let mark = self.read_state(move || state.mark().map_err(io::Error::other));
         let mark = mark.await?;
         Ok(Cursor {
             next: mark.index + 1,
@@ -122,7 +122,10 @@ impl Archiver {
     pub(super) async fn source(&self) -> io::Result<Source> {
         let (applied, log) = (self.applied_cursor().await?, self.core.log.clone());
         Ok(Source::new(
-            Box::new(move |range| log.read(*range.start(), range.end() + 1, READ_BYTES)),
+            Box::new(move |range| {
+                crate::env::note_progress();
+                log.read(*range.start(), range.end() + 1, READ_BYTES)
+            }),
             applied.next - 1,
             applied.history.unwrap_or_default(),
         ))

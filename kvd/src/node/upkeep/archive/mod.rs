@@ -26,7 +26,7 @@ pub(super) use self::backlog::Backlog;
 use super::export::Exporter;
 use crate::archive::{Folder, InnerHashes, Location, Store};
 use crate::config::ArchiveSettings;
-use crate::env::{self, Watched as _};
+use crate::env::{self, Lane, Watched as _};
 use crate::metrics::status::{ArchiveStatus, Details};
 use crate::node::core::{Core, Leadership};
 use crate::node::peer::status::{ask_status, deadline};
@@ -40,6 +40,14 @@ const FOLLOW_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The longest that a stopping leader waits for the archive.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The log and the bases need one thread each. The others are for calls that were abandoned at a
+/// change of leader.
+const THREADS_MAX: usize = 4;
+
+/// A directory counts as hung when a call has lasted this long beyond the lag that is healthy.
+const STALL_TIME: Duration = Duration::from_secs(5);
+const HEALTHY_LAGS: u32 = 3;
 
 /// A place in the log.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -118,6 +126,7 @@ pub(in crate::node) struct Archiver {
     settings: ArchiveSettings,
     log_dir: PathBuf,
     state: Mutex<State>,
+    store_calls: Lane,
     /// The node is stopping, so entries are copied without delay.
     is_flushing: AtomicBool,
     base_wanted: Notify,
@@ -134,6 +143,7 @@ impl Archiver {
         log_dir: PathBuf,
     ) -> Self {
         Archiver {
+            store_calls: Lane::new(core.env.workers.clone(), THREADS_MAX),
             core,
             barrier,
             exporter,
@@ -189,11 +199,61 @@ impl Archiver {
             gaps: progress.gaps + progress.losses,
             last_base_ms: progress.base_ms,
             failures: state.failures,
-            error: progress.log_error.clone().or(progress.base_error.clone()),
+            error: self
+                .stall()
+                .or(progress.log_error.clone())
+                .or(progress.base_error.clone()),
         }
     }
 
+    /// A bucket's requests time out by themselves, but a call on a directory can last for ever.
+    fn stall(&self) -> Option<String> {
+        let time = self.store_calls.stalled_for();
+        let is_hung = matches!(self.settings.location, Location::Directory(_))
+            && time >= self.settings.lag_max * HEALTHY_LAGS + STALL_TIME;
+        is_hung.then(|| {
+            format!(
+                "the archive's directory has not answered for {} s",
+                time.as_secs()
+            )
+        })
+    }
+
+    /// Keeps the lag true while the copy waits for the store, and logs a hang. Never ends.
+    async fn watch(&self) {
+        let mut was_stalled = false;
+        loop {
+            sleep(FOLLOW_INTERVAL).await;
+            let stall = self.stall();
+            if !was_stalled && let Some(stall) = &stall {
+                tracing::error!(archive = %self.settings.location, "{stall}");
+                self.state().failures += 1;
+            }
+            was_stalled = stall.is_some();
+            let applied = self.core.machine.progress().current().index;
+            let is_unnoticed =
+                |state: &State| state.behind_since.is_none() && state.progress.next <= applied;
+            let leads = matches!(self.core.leadership(), Leadership::Mine { .. });
+            if leads && is_unnoticed(&self.state()) && self.has_data().await {
+                let mut state = self.state();
+                if is_unnoticed(&state) {
+                    state.behind_since = Some(Instant::now());
+                }
+            }
+        }
+    }
+
+    /// Runs a job that calls the archive's store.
     async fn on_worker<T: Send + 'static>(
+        &self,
+        job: impl FnOnce() -> io::Result<T> + Send + 'static,
+    ) -> io::Result<T> {
+        let done = self.store_calls.run(job).await;
+        done.ok_or(io::ErrorKind::Interrupted)?
+    }
+
+    /// Runs a job that reads only this node's state, so it need not wait for the store.
+    async fn read_state<T: Send + 'static>(
         &self,
         job: impl FnOnce() -> io::Result<T> + Send + 'static,
     ) -> io::Result<T> {
@@ -209,7 +269,7 @@ impl Archiver {
             let databases = Databases::read(&view).map_err(io::Error::other)?;
             Ok(databases.state(Db::FIRST).used)
         };
-        self.on_worker(read).await.unwrap_or(false)
+        self.read_state(read).await.unwrap_or(false)
     }
 
     /// The progress and the lag of the leader's archive, if it has one. `None` without an answer.
@@ -280,6 +340,14 @@ impl Archiver {
 
     /// Runs for as long as the node is a member.
     pub(in crate::node) async fn run(self: Arc<Self>) {
+        tokio::select! {
+            biased;
+            () = self.lead_or_follow() => {}
+            () = self.watch() => {}
+        }
+    }
+
+    async fn lead_or_follow(&self) {
         let store = loop {
             let (location, reserve) = (self.settings.location.clone(), 4 * self.core.disk.floor());
             let data = self.log_dir.clone();
