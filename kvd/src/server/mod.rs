@@ -9,6 +9,7 @@ mod clients;
 mod cluster;
 mod connection;
 mod cut_off;
+mod download;
 mod first_users;
 mod handlers;
 pub(crate) mod host;
@@ -111,6 +112,7 @@ struct Shared<S> {
     backups: Mutex<Backups>,
     /// The calls on the backup directory.
     backup_calls: Lane,
+    downloads: Arc<Lane>,
     slow_log: SlowLog,
     spikes: Spikes,
     run_id: String,
@@ -151,6 +153,7 @@ impl<S: Host> RespServer<S> {
                 settings_changes: AtomicU64::new(0),
                 backups: Mutex::new(Backups::new(env.clock.wall_ms())),
                 backup_calls: Lane::new(env.workers.clone(), 1),
+                downloads: Arc::new(Lane::new(env.workers.clone(), download::THREADS_MAX)),
                 env,
                 next_id: AtomicU64::new(1),
                 clients: Mutex::default(),

@@ -15,7 +15,7 @@ use kvd_core::search;
 use kvd_core::shards::Label;
 use kvd_core::storage::Store;
 
-use crate::env;
+use crate::env::Lane;
 use crate::node::core::Core;
 use crate::node::disk::DiskGuard;
 use crate::node::read::Barrier;
@@ -23,15 +23,24 @@ use crate::node::types::ReadLevel;
 use crate::raft::apply::position::Position;
 use crate::raft::snapshot::spool::{SnapshotSource as _, Spool};
 
+/// Further files wait for their turn, without a thread or a view.
+const WRITERS_MAX: usize = 8;
+
 /// Writes the files that hold a whole state.
 pub(in crate::node) struct Exporter {
     core: Arc<Core>,
     barrier: Arc<Barrier>,
+    writers: Lane,
 }
 
 impl Exporter {
     pub(in crate::node) fn new(core: Arc<Core>, barrier: Arc<Barrier>) -> Self {
-        Exporter { core, barrier }
+        let writers = Lane::new(core.env.workers.clone(), WRITERS_MAX);
+        Exporter {
+            core,
+            barrier,
+            writers,
+        }
     }
 
     /// Writes a snapshot with every write acknowledged so far, and returns it with its last index.
@@ -85,7 +94,7 @@ impl Exporter {
                 )
             })
         };
-        let written = env::blocking(&*self.core.env.workers, job).await;
+        let written = self.writers.run(job).await;
         written
             .unwrap_or_else(|| Err(io::ErrorKind::Interrupted.into()))
             .map_err(|error| {

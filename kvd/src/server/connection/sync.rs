@@ -1,7 +1,6 @@
 //! SYNC: sends an RDB file as `$length\r\n` and its bytes, then closes the connection.
 
 use std::pin::pin;
-use std::sync::Arc;
 use std::time::Duration;
 
 use kvd_core::command::session::sync;
@@ -12,8 +11,8 @@ use tokio::time::timeout;
 
 use super::socket::Disconnected;
 use super::{Connection, HALF_CLOSE_GRACE};
-use crate::raft::snapshot::spool::Spool;
 use crate::server::Host;
+use crate::server::download::Download;
 
 /// While the file is written, the client gets a newline this often, so that it does not time out.
 const KEEPALIVE: Duration = Duration::from_secs(1);
@@ -70,27 +69,23 @@ impl<S: Host> Connection<S> {
             self.put(&Reply::simple(summary));
         }
         let bytes = spool.bytes;
-        let complete = self.send_file(Arc::new(spool)).await.is_ok();
+        let file = Download::new(spool, self.session.shared.downloads.clone());
+        let complete = self.send_file(&file, bytes).await.is_ok();
+        file.delete().await;
         tracing::info!(client = %self.session.entry.addr, bytes, complete, "RDB transfer ended");
         self.socket.out.clear();
         self.session.closing = true;
         None
     }
 
-    async fn send_file(&mut self, spool: Arc<Spool>) -> Result<(), Disconnected> {
-        self.socket
-            .out
-            .put(format!("${}\r\n", spool.bytes).as_bytes());
+    async fn send_file(&mut self, file: &Download, bytes: u64) -> Result<(), Disconnected> {
+        self.socket.out.put(format!("${bytes}\r\n").as_bytes());
         let mut offset = 0;
-        while offset < spool.bytes {
+        while offset < bytes {
             if self.session.shared.is_stopping() || self.session.entry.is_killed() {
                 return Err(Disconnected);
             }
-            let piece = self
-                .session
-                .read_piece(&spool, offset)
-                .await
-                .ok_or(Disconnected)?;
+            let piece = file.read(offset).await.ok_or(Disconnected)?;
             offset += piece.len() as u64;
             self.socket.out.put_shared(&piece.into());
             self.socket.flush().await?;

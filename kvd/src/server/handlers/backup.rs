@@ -1,25 +1,18 @@
 //! BACKUP: a snapshot file that one connection fetches in chunks.
 
-use std::fs::File;
-use std::io;
-use std::os::unix::fs::FileExt as _;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use kvd_core::command::session::effect::Backup;
 use kvd_core::resp::Reply;
 
-use crate::env;
-use crate::raft::snapshot::spool::Spool;
 use crate::server::Host;
 use crate::server::connection::{Session, internal};
-
-/// The size of one BACKUP READ reply.
-const PIECE_BYTES: usize = 1 << 20;
+use crate::server::download::Download;
 
 /// A connection's backup. Dropping it deletes the file.
 pub(crate) struct OpenBackup {
-    spool: Arc<Spool>,
+    file: Download,
     _lock: BackupLock,
 }
 
@@ -44,14 +37,14 @@ impl<S: Host> Session<S> {
             Backup::Open => self.open_backup().await,
             Backup::Read(offset) => self.read_backup(offset).await,
             Backup::Close => {
-                self.backup = None;
+                self.close_backup().await;
                 Reply::Ok
             }
         }
     }
 
     async fn open_backup(&mut self) -> Reply {
-        self.backup = None;
+        self.close_backup().await;
         let Some(lock) = BackupLock::take(&self.shared.backup_open) else {
             return Reply::error(
                 "ERR another connection has a backup open; only one can be open at a time",
@@ -63,7 +56,7 @@ impl<S: Host> Session<S> {
         };
         let bytes = spool.bytes;
         self.backup = Some(OpenBackup {
-            spool: Arc::new(spool),
+            file: Download::new(spool, self.shared.downloads.clone()),
             _lock: lock,
         });
         Reply::Array(vec![Reply::Int(index as i64), Reply::Int(bytes as i64)])
@@ -73,23 +66,13 @@ impl<S: Host> Session<S> {
         let Some(copy) = &self.backup else {
             return Reply::error("ERR this connection has no backup open");
         };
-        let piece = self.read_piece(&copy.spool, offset).await;
+        let piece = copy.file.read(offset).await;
         piece.map_or_else(internal, Reply::bulk)
     }
 
-    /// The next part of a file, from `offset` on; `None` if reading fails.
-    pub(crate) async fn read_piece(&self, spool: &Arc<Spool>, offset: u64) -> Option<Vec<u8>> {
-        let spool = spool.clone();
-        env::blocking(&*self.shared.env.workers, move || read_at(&spool, offset))
-            .await?
-            .inspect_err(|error| tracing::error!(%error, "failed to read a spooled file"))
-            .ok()
+    async fn close_backup(&mut self) {
+        if let Some(backup) = self.backup.take() {
+            backup.file.delete().await;
+        }
     }
-}
-
-fn read_at(spool: &Spool, offset: u64) -> io::Result<Vec<u8>> {
-    let left = spool.bytes.saturating_sub(offset);
-    let mut piece = vec![0; PIECE_BYTES.min(usize::try_from(left).unwrap_or(PIECE_BYTES))];
-    File::open(&spool.path)?.read_exact_at(&mut piece, offset)?;
-    Ok(piece)
 }
