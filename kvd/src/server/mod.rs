@@ -25,6 +25,7 @@ mod sentinel;
 mod slow_log;
 #[cfg(test)]
 mod tests;
+mod tls_changes;
 mod tls_handshakes;
 mod topology;
 mod worker_reads;
@@ -46,6 +47,7 @@ use self::pause::Pause;
 use self::replies::ReplyStore;
 use self::sentinel::Sentinel;
 use self::slow_log::{SlowLog, Spikes};
+use self::tls_changes::TlsChanges;
 use self::tls_handshakes::Handshakes;
 use self::worker_reads::WorkerReads;
 use crate::access::Access;
@@ -96,6 +98,7 @@ struct Shared<S> {
     /// The node has been without a quorum for longer than an election takes.
     is_cut_off: AtomicBool,
     tls: OnceLock<Arc<Tls>>,
+    tls_changes: TlsChanges,
     handshakes: Handshakes,
     /// Limits the warnings about `maxclients`.
     full_warnings: Throttle,
@@ -154,6 +157,7 @@ impl<S: Host> RespServer<S> {
                 backups: Mutex::new(Backups::new(env.clock.wall_ms())),
                 backup_calls: Lane::new(env.workers.clone(), 1),
                 downloads: Arc::new(Lane::new(env.workers.clone(), download::THREADS_MAX)),
+                tls_changes: TlsChanges::new(env.workers.clone()),
                 env,
                 next_id: AtomicU64::new(1),
                 clients: Mutex::default(),

@@ -1,6 +1,7 @@
 //! Holds a node's current credentials, and replaces them when the files change.
 
 use std::io;
+use std::pin::pin;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -16,6 +17,9 @@ use crate::env::{self, Stream, Workers};
 
 /// How often the files are checked for changes.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The files count as hung when a check has lasted this long.
+const STALL_TIME: Duration = Duration::from_secs(5);
 
 /// A node's TLS state. A reload affects only later handshakes.
 pub struct Tls {
@@ -38,17 +42,38 @@ impl Tls {
     /// Reloads the files whenever they change or a reload is requested.
     pub async fn watch(self: Arc<Self>, workers: Arc<dyn Workers>) {
         let mut next = Some(Watcher::default());
+        let mut has_expired = false;
         while let Some(mut watcher) = next {
             let requested = timeout(POLL_INTERVAL, self.reload_requested.notified())
                 .await
                 .is_ok();
-            let tls = self.clone();
+            let (tls, watched) = (self.clone(), self.current());
             let poll = move || {
                 watcher.check_files(&tls, requested);
-                watcher.check_expiry(&tls.current());
                 watcher
             };
-            next = env::blocking(&*workers, poll).await;
+            let mut poll = pin!(env::blocking(&*workers, poll));
+            let mut is_reported = false;
+            next = loop {
+                let polled = timeout(STALL_TIME, &mut poll).await;
+                has_expired = check_expiry(&self.current(), has_expired);
+                match polled {
+                    Ok(watcher) => break watcher,
+                    // CONFIG SET has named files that answer.
+                    Err(_) if !Arc::ptr_eq(&watched, &self.current()) => {
+                        break Some(Watcher::default());
+                    }
+                    Err(_) if is_reported => {}
+                    Err(_) => {
+                        is_reported = true;
+                        let file = watched.expiry.1.display().to_string();
+                        tracing::warn!(
+                            file,
+                            "the TLS files do not answer; the old certificates stay in use"
+                        );
+                    }
+                }
+            };
         }
     }
 
@@ -106,7 +131,6 @@ fn log_loaded(verb: &str, credentials: &Credentials) {
 struct Watcher {
     versions: FileVersions,
     failure: Option<ConfigError>,
-    expired: bool,
 }
 
 impl Watcher {
@@ -132,17 +156,18 @@ impl Watcher {
             _ => {}
         }
     }
+}
 
-    fn check_expiry(&mut self, credentials: &Credentials) {
-        let (time, file) = &credentials.expiry;
-        let expired = UnixTime::now() > *time;
-        if expired && !self.expired {
-            tracing::error!(
-                file = file.display().to_string(),
-                "the TLS certificate expired at {}; new connections fail until it is replaced",
-                date(*time)
-            );
-        }
-        self.expired = expired;
+/// Logs an expiry once, and returns whether the certificate has expired.
+fn check_expiry(credentials: &Credentials, had_expired: bool) -> bool {
+    let (time, file) = &credentials.expiry;
+    let expired = UnixTime::now() > *time;
+    if expired && !had_expired {
+        tracing::error!(
+            file = file.display().to_string(),
+            "the TLS certificate expired at {}; new connections fail until it is replaced",
+            date(*time)
+        );
     }
+    expired
 }

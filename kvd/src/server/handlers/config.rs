@@ -15,11 +15,20 @@ use crate::tls::Credentials;
 /// The setting that the engine applies, one `name=value` at a time. It may be repeated.
 const BACKEND_OPTION: &str = "backend-opt";
 
+/// A CONFIG SET that has been checked against the present settings.
+struct ConfigChange {
+    values: Values,
+    backend_options: Vec<String>,
+    remarks: Vec<String>,
+    /// The first TLS setting that it names.
+    tls_name: Option<&'static str>,
+}
+
 impl<S: Host> Session<S> {
-    pub(super) fn config(&mut self, config: Config) -> Reply {
+    pub(super) async fn config(&mut self, config: Config) -> Reply {
         match config {
             Config::Get(patterns) => get(&self.shared.settings(), &patterns),
-            Config::Set(pairs) => self.config_set(&pairs).err().unwrap_or(Reply::Ok),
+            Config::Set(pairs) => self.config_set(&pairs).await.err().unwrap_or(Reply::Ok),
             Config::ResetStat => {
                 let expired = self.shared.host.status().expired;
                 self.shared.metrics.reset(expired);
@@ -30,9 +39,17 @@ impl<S: Host> Session<S> {
         }
     }
 
-    fn config_set(&self, pairs: &[(String, Bytes)]) -> Result<(), Reply> {
-        // Concurrent changes must not overwrite each other.
-        let _one = self.shared.changing.lock().expect("no panic while held");
+    async fn config_set(&self, pairs: &[(String, Bytes)]) -> Result<(), Reply> {
+        let Some(name) = self.check_change(pairs)?.tls_name else {
+            return self.apply_change(pairs, None);
+        };
+        // As in Redis, setting a file to its current name reloads it.
+        let turn = self.shared.tls_changes.turn().await;
+        let loaded = turn.load(self.check_change(pairs)?.values).await;
+        self.apply_change(pairs, loaded.map_err(|reason| set_failed(name, &reason))?)
+    }
+
+    fn check_change(&self, pairs: &[(String, Bytes)]) -> Result<ConfigChange, Reply> {
         let before = self.shared.settings();
         let current = parameters(&before);
         // Redis checks all names before any value.
@@ -65,7 +82,7 @@ impl<S: Host> Session<S> {
             match Setting::find(name) {
                 // Tools write back what CONFIG GET gave them.
                 _ if name == BACKEND_OPTION && pairs.len() == 1 && current[name] == value => {}
-                _ if name == BACKEND_OPTION => options.push(value),
+                _ if name == BACKEND_OPTION => options.push(value.into_owned()),
                 Some(_) if value.is_empty() && current[name].is_empty() => {}
                 Some(setting) => setting
                     .change(&mut values, &value)
@@ -84,13 +101,29 @@ impl<S: Host> Session<S> {
                 .check_clients_max(values.maxclients)
                 .map_err(|reason| set_failed("maxclients", &reason))?;
         }
-        // As in Redis, setting a file to its current name reloads it.
-        let credentials = match tls_name {
-            Some(name) => Credentials::load(&values).map_err(|error| set_failed(name, &error.0))?,
-            None => None,
-        };
+        Ok(ConfigChange {
+            values,
+            backend_options: options,
+            remarks,
+            tls_name,
+        })
+    }
+
+    fn apply_change(
+        &self,
+        pairs: &[(String, Bytes)],
+        credentials: Option<Credentials>,
+    ) -> Result<(), Reply> {
+        // Concurrent changes must not overwrite each other.
+        let _one = self.shared.changing.lock().expect("no panic while held");
+        let ConfigChange {
+            mut values,
+            backend_options,
+            remarks,
+            ..
+        } = self.check_change(pairs)?;
         // Last, because an engine option cannot be rolled back.
-        for option in options {
+        for option in backend_options {
             self.shared
                 .host
                 .set_backend_option(&option)
@@ -98,7 +131,7 @@ impl<S: Host> Session<S> {
             values
                 .backend_opt
                 .retain(|old| option_name(old) != option_name(&option));
-            values.backend_opt.push(option.into_owned());
+            values.backend_opt.push(option);
         }
         if let Some((tls, credentials)) = self.shared.tls.get().zip(credentials) {
             tls.install(credentials);

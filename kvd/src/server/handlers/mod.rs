@@ -106,7 +106,7 @@ impl<S: Host> Session<S> {
             // As in a real Sentinel it succeeds, for clients that always ask. Nothing is tracked.
             Effect::Caching(_) if self.entry.is_sentinel => Reply::Ok,
             Effect::Caching(what) => self.client_tracking(what).await,
-            Effect::Config(config) => self.config(config),
+            Effect::Config(config) => Box::pin(self.config(config)).await,
             Effect::Info { sections } => self.info(&sections).await,
             Effect::Time => time_reply(self.shared.env.clock.wall_us()),
             Effect::Role if self.entry.is_sentinel => self.sentinel_role(),
