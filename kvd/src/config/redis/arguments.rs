@@ -175,7 +175,9 @@ fn continues(name: &str, values: &[OsString], word: &OsStr, next: Option<&OsStri
                 .split_whitespace()
                 .count()
                 .is_multiple_of(4);
-            let is_class = !text.starts_with('-') && next.is_some_and(|next| is_size(next));
+            let is_class = !text.starts_with('-')
+                && !is_configuration(word.as_ref())
+                && next.is_some_and(|next| is_size(next) && !is_configuration(next.as_ref()));
             is_size(word)
                 || is_plain && (is_partial || is_class)
                 || classes.iter().any(|class| text.eq_ignore_ascii_case(class))

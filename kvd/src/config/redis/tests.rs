@@ -443,6 +443,28 @@ fn invalid_values_that_release_0_3_0_ignored_are_warnings() {
 }
 
 #[test]
+fn a_malformed_rule_for_a_command_that_0_3_0_lacked_is_a_warning() {
+    for rule in ["+json.get|", "+json.debug|memory|key"] {
+        let node = load(format!("user a on {rule}")).unwrap();
+        assert!(node.warnings[0].contains(rule), "{:?}", node.warnings);
+    }
+    assert!(load("user a on +config|get|a.b").is_err());
+}
+
+#[test]
+fn a_file_and_a_directory_may_follow_a_whole_output_limit() {
+    for [first, second] in [["data", "6379.conf"], ["absent.conf", "7000"]] {
+        let flags = [
+            "--client-output-buffer-limit",
+            "normal 0 0 0",
+            first,
+            second,
+        ];
+        assert!(start(&flags, "").unwrap_err().contains(".conf: "));
+    }
+}
+
+#[test]
 fn renames_add_up_over_lines_and_flags() {
     let text = "rename-command FLUSHALL \"\"\nrename-command config Secret\nrename-command VADD ''";
     for flags in [

@@ -43,9 +43,11 @@ impl Declared {
         let mut dropped = Vec::new();
         let rules = edit_rules(join_selectors(rules)?, &mut |rules| {
             // The commands of modules have a dot in their names.
-            let is_foreign = |rule: &mut Vec<u8>| {
-                check_name(rule) == Err(RuleError::UnknownName)
-                    && (reading.is_from_server || rule.contains(&b'.'))
+            let is_foreign = |rule: &mut Vec<u8>| match check_name(rule) {
+                Ok(()) => false,
+                Err(RuleError::UnknownName) => reading.is_from_server || rule.contains(&b'.'),
+                // A release without this module's commands dropped their malformed rules too.
+                Err(_) => rule.iter().find(|byte| b".|".contains(byte)) == Some(&b'.'),
             };
             dropped.extend(rules.extract_if(.., is_foreign).map(|rule| quoted(&rule)));
             Ok(())
