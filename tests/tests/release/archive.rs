@@ -1,13 +1,14 @@
 //! The archive that a release wrote. Its base has the early keys, and its log the late ones.
 
-use kvd_tests::{done, shared, until};
+use kvd::exit;
+use kvd_tests::{done, refused, shared, until};
 
 use super::fixtures::Fixture;
 use super::level_9;
 use crate::dialogue::Dialogue as _;
 
 /// Each release that has an archive, with the feature level of its data.
-const RELEASES: [(&str, u16); 1] = [("0.3.0", 9)];
+const RELEASES: [(&str, u16); 2] = [("0.3.0", 9), ("0.4.0", 10)];
 
 fn assert_whole(archive: &str) {
     let list = done(&["archive", "list", archive]);
@@ -73,4 +74,52 @@ fn an_upgraded_node_continues_the_archive_of_each_release() {
         node.client().asks("GET starts", "2");
         fixture.check(&node, level);
     }
+}
+
+#[test]
+fn both_timelines_of_a_forked_archive_restore_and_its_node_continues_its_own() {
+    let _shared = shared();
+    let fixture = Fixture::unpack("0.4.0", "timelines");
+    let (archive, own) = (fixture.path("archive"), fixture.read("timeline"));
+    let assert_restores = |name: &str, [flag, value]: [&str; 2], history: &str| {
+        done(&[
+            "archive",
+            "restore",
+            &archive,
+            &fixture.path(name),
+            flag,
+            value,
+        ]);
+        let mut node = fixture.node(name, "redb");
+        node.start();
+        node.client().asks("LRANGE history 0 -1", history);
+    };
+    let list = done(&["archive", "list", &archive]);
+    let ids = list.lines().filter_map(|it| it.strip_prefix("timeline "));
+    let ids: Vec<_> = ids.map(|rest| &rest[..32]).collect();
+    assert!(ids.len() == 2 && ids[1] == own, "{list}");
+    let unnamed = ["archive", "restore", &archive, &fixture.path("unnamed")];
+    refused(&unnamed, exit::CONFIG, "--timeline");
+    assert_restores(
+        "shared",
+        ["--index", &fixture.read("shared-index")],
+        "[shared]",
+    );
+    assert_restores("abandoned", ["--timeline", ids[0]], "[shared abandoned]");
+    assert_restores("continued", ["--timeline", &own], "[shared continued]");
+
+    let flags = ["--archive", &archive, "--archive-max-lag=1s"];
+    let mut node = fixture.node("node0", "redb").with(&flags);
+    node.start();
+    node.client().asks("RPUSH history upgraded", "3");
+    let applied = node.info_number("raft_applied_index");
+    until("the archive has caught up", || {
+        node.info_number("archive_index") >= applied
+    });
+    assert_eq!(node.info("archive_timeline").as_ref(), Some(&own));
+    assert_restores(
+        "upgraded",
+        ["--timeline", &own],
+        "[shared continued upgraded]",
+    );
 }

@@ -9,11 +9,11 @@ use kvd::resp::Reply;
 use kvd_tests::{Node, done, repository, shared, text};
 use tempfile::TempDir;
 
-use super::{level_4, level_9};
+use super::{level_4, level_9, level_10};
 use crate::preload::preload;
 
 /// Each release with the feature level of its data.
-const RELEASES: [(&str, u16); 3] = [("0.1.0", 1), ("0.2.0", 4), ("0.3.0", 9)];
+const RELEASES: [(&str, u16); 4] = [("0.1.0", 1), ("0.2.0", 4), ("0.3.0", 9), ("0.4.0", 10)];
 const ENGINES: [&str; 3] = ["redb", "sled", "fjall"];
 
 /// An unpacked archive.
@@ -65,6 +65,20 @@ impl Fixture {
                 level_9::check(node, prefix, &self.read(&format!("{prefix}-token")));
             }
         }
+        if level >= 10 {
+            level_10::check(node, "early");
+            level_10::check(node, "late");
+        }
+    }
+
+    /// Checks the stopped node's log, and that its engine has the recorded digest.
+    pub(super) fn verify(&self) {
+        done(&["log", "verify", &self.path("node0")]);
+        let verified = done(&["data", "verify", &self.path("node0")]);
+        let digest = verified
+            .lines()
+            .find_map(|line| line.strip_prefix("digest"));
+        assert_eq!(digest.map(str::trim), Some(&*self.read("digest")));
     }
 
     /// Starts a node on the data, checks it, writes to it, and does so again after a crash.
@@ -116,12 +130,7 @@ fn directories_open(ending: &str) {
             Fixture::unpack(release, &name).serve(engine, level);
 
             let fixture = Fixture::unpack(release, &name);
-            done(&["log", "verify", &fixture.path("node0")]);
-            let verified = done(&["data", "verify", &fixture.path("node0")]);
-            let digest = verified
-                .lines()
-                .find_map(|line| line.strip_prefix("digest"));
-            assert_eq!(digest.map(str::trim), Some(&*fixture.read("digest")));
+            fixture.verify();
             if ending == "killed" {
                 // The offline tools replay the log too.
                 done(&["recover", "--force-new-cluster", &fixture.path("node0")]);

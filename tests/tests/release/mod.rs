@@ -2,11 +2,14 @@
 //! crates still compiles and runs.
 
 mod archive;
+mod backup_set;
 mod fixtures;
+mod level_10;
 mod level_4;
 mod level_9;
 mod paths;
 mod paths_0_2_0;
+mod paths_0_4_0;
 mod program;
 mod shards;
 mod skipped_membership;
@@ -17,6 +20,8 @@ mod types;
 mod types_0_2_0;
 #[rustfmt::skip]
 mod types_0_3_0;
+#[rustfmt::skip]
+mod types_0_4_0;
 
 use kvd_tests::{free_port, shared};
 
