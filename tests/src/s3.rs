@@ -36,6 +36,8 @@ pub struct State {
     pub protected: BTreeMap<String, &'static str>,
     /// Requests are read and never answered.
     pub hangs: bool,
+    /// The number of those requests.
+    pub unanswered: usize,
     /// The speed of bodies in both directions.
     pub bytes_per_second: Option<u64>,
     /// A body is taken at once and answered when it would have arrived, as by a proxy.
@@ -134,7 +136,8 @@ fn serve(stream: impl Read + Write, state: &Mutex<State>) -> io::Result<()> {
     let mut stream = BufReader::new(stream);
     let mut request = read_head(&mut stream)?;
     let (hangs, speed, buffers, silent_after) = {
-        let state = state.lock().unwrap();
+        let mut state = state.lock().unwrap();
+        state.unanswered += usize::from(state.hangs);
         (
             state.hangs,
             state.bytes_per_second,

@@ -4,3 +4,4 @@ pub(crate) mod delays;
 mod directory;
 pub(crate) mod disks;
 mod leaders;
+mod side_files;
