@@ -277,6 +277,7 @@ pub struct Node {
     pub port: u16,
     /// Its Raft port.
     pub raft_port: u16,
+    raft_host: String,
     tls_port: Option<u16>,
     backend: String,
     build: Option<PathBuf>,
@@ -296,6 +297,7 @@ impl Node {
             dir,
             port: free_port(),
             raft_port: free_port(),
+            raft_host: "127.0.0.1".to_owned(),
             tls_port: None,
             backend: backend.to_owned(),
             build: None,
@@ -321,6 +323,13 @@ impl Node {
             "redb" => self.with(&["--backend-opt", "delta_changes=4"]),
             _ => self,
         }
+    }
+
+    /// Sets the host of its Raft address.
+    #[must_use]
+    pub fn raft_host(mut self, host: &str) -> Self {
+        host.clone_into(&mut self.raft_host);
+        self
     }
 
     /// Writes its log file to another directory.
@@ -370,7 +379,7 @@ impl Node {
 
     /// Where peers reach it.
     pub fn raft_addr(&self) -> String {
-        format!("127.0.0.1:{}", self.raft_port)
+        format!("{}:{}", self.raft_host, self.raft_port)
     }
 
     /// Its standard error so far, across all runs.

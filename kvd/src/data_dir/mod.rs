@@ -3,6 +3,7 @@
 //! ```text
 //! DIR/LOCK              held while a process uses the directory
 //! DIR/NODE              identity, life stage, engine (JSON, replaced atomically)
+//! DIR/ADDRESSES         the last known addresses of host names; may be absent
 //! DIR/groups/0/log      the Raft log
 //! DIR/groups/0/engine   the engine's files
 //! DIR/groups/0/snapshots
@@ -111,6 +112,12 @@ impl DataDir {
     #[doc(hidden)]
     pub fn holds_data(path: &Path) -> bool {
         path.join("groups").exists() && !is_bare(path)
+    }
+
+    /// The file with the last known addresses of host names.
+    #[doc(hidden)]
+    pub fn address_file(path: &Path) -> PathBuf {
+        path.join("ADDRESSES")
     }
 
     /// The name of the engine that a data directory records, read without taking its lock.
@@ -455,8 +462,8 @@ impl DataDir {
     }
 }
 
-/// Whether a directory is empty, apart from the entries of a fresh volume and the files that kvd
-/// creates before `NODE`.
+/// Whether a directory is empty, apart from the entries of a fresh volume and those files of kvd's
+/// that hold no state.
 ///
 /// # Errors
 ///
@@ -475,7 +482,13 @@ fn has_only(path: &Path, is_allowed: impl Fn(&Path) -> bool) -> io::Result<bool>
         "aquota.user",
         "aquota.group",
     ];
-    let leftovers = [path.join("LOCK"), unfinished(&path.join("NODE"))];
+    let addresses = DataDir::address_file(path);
+    let leftovers = [
+        path.join("LOCK"),
+        unfinished(&path.join("NODE")),
+        unfinished(&addresses),
+        addresses,
+    ];
     for entry in fs::read_dir(path)? {
         let entry = entry?.path();
         let is_volumes = VOLUME_ENTRIES.iter().any(|name| entry.ends_with(name));

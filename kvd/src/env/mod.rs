@@ -8,6 +8,7 @@ mod descriptors;
 mod lane;
 mod memory;
 mod net;
+mod resolver;
 mod tasks;
 mod unix;
 mod watch;
@@ -15,6 +16,7 @@ mod workers;
 
 use std::future::Future;
 use std::io;
+use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::{Arc, Mutex, OnceLock};
 
@@ -28,6 +30,9 @@ pub use self::descriptors::raise_descriptor_limit;
 pub(crate) use self::lane::{Lane, NotingProgress, note_progress};
 pub(crate) use self::memory::MemoryLimits;
 pub use self::net::Tcp;
+pub(crate) use self::net::is_local;
+#[doc(hidden)]
+pub use self::resolver::Resolver;
 pub(crate) use self::tasks::scoped_rng;
 pub use self::tasks::{NodeScope, in_scope, spawn, spawn_on};
 #[doc(hidden)]
@@ -118,6 +123,17 @@ pub trait Net: Send + Sync {
 
     /// Connects to `addr`, `host:port`, with Nagle's algorithm disabled.
     fn connect<'a>(&'a self, addr: &'a str) -> BoxFuture<'a, io::Result<Stream>>;
+
+    /// Waits for the addresses of `addr`; none if it does not resolve. A command calls this before a
+    /// first contact, so that a slow resolver does not use up the time for connecting.
+    #[doc(hidden)]
+    fn look_up<'a>(&'a self, _addr: &'a str) -> BoxFuture<'a, Vec<SocketAddr>> {
+        Box::pin(async { Vec::new() })
+    }
+
+    /// Starts to look up `addr`, which may be needed later.
+    #[doc(hidden)]
+    fn prefetch(&self, _addr: &str) {}
 
     /// Completes an accepted peer connection, for example with a TLS handshake. The caller bounds
     /// the time.

@@ -1,10 +1,12 @@
 //! The real network: TCP through tokio.
 
 use std::io;
-use std::net::SocketAddr;
+use std::net::{SocketAddr, UdpSocket};
 use std::os::fd::{AsRawFd as _, RawFd};
 use std::time::Duration;
 
+use futures_util::StreamExt as _;
+use futures_util::stream::FuturesUnordered;
 use rustix::net::sockopt;
 use tokio::net::{TcpListener, TcpSocket, TcpStream, lookup_host};
 
@@ -12,6 +14,9 @@ use crate::env::{BoxFuture, Detached, Io, Listener, Net, Stream};
 
 /// The pause after `accept` fails for lack of descriptors or memory.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
+
+/// How long an attempt to connect runs alone, before the name's next address is tried too.
+const NEXT_ADDRESS_AFTER: Duration = Duration::from_millis(250);
 
 /// Redis's default length of the accept queue.
 const BACKLOG: u32 = 511;
@@ -60,25 +65,64 @@ impl Tcp {
 
 impl Net for Tcp {
     fn bind<'a>(&'a self, addr: &'a str) -> BoxFuture<'a, io::Result<Box<dyn Listener>>> {
-        Box::pin(async move {
-            let mut error = io::Error::new(io::ErrorKind::InvalidInput, "the name has no address");
-            for addr in lookup_host(addr).await? {
-                match Tcp::listen(addr, BACKLOG) {
-                    Ok(listener) => return Ok(listener),
-                    Err(failed) => error = failed,
-                }
-            }
-            Err(error)
-        })
+        Box::pin(async move { listen_any(lookup_host(addr).await?.collect()) })
     }
 
     fn connect<'a>(&'a self, addr: &'a str) -> BoxFuture<'a, io::Result<Stream>> {
         Box::pin(async move {
-            let stream = TcpStream::connect(addr).await?;
-            stream.set_nodelay(true)?;
-            Ok(Box::new(stream) as Stream)
+            let addresses = lookup_host(addr).await?.collect();
+            Ok(connect_any(addresses).await?.0)
         })
     }
+
+    fn look_up<'a>(&'a self, addr: &'a str) -> BoxFuture<'a, Vec<SocketAddr>> {
+        Box::pin(async move { lookup_host(addr).await.into_iter().flatten().collect() })
+    }
+}
+
+fn no_address() -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidInput, "the name has no address")
+}
+
+/// Listens on the first address that can be bound.
+pub(super) fn listen_any(addresses: Vec<SocketAddr>) -> io::Result<Box<dyn Listener>> {
+    let mut error = no_address();
+    for address in addresses {
+        match Tcp::listen(address, BACKLOG) {
+            Ok(listener) => return Ok(listener),
+            Err(failed) => error = failed,
+        }
+    }
+    Err(error)
+}
+
+/// Connects to the first address that accepts. A silent one does not hold up the next for long.
+pub(super) async fn connect_any(addresses: Vec<SocketAddr>) -> io::Result<(Stream, SocketAddr)> {
+    let mut untried = addresses.into_iter();
+    let (mut attempts, mut error) = (FuturesUnordered::new(), no_address());
+    loop {
+        if let Some(address) = untried.next() {
+            attempts.push(async move { (TcpStream::connect(address).await, address) });
+        }
+        tokio::select! {
+            biased;
+            attempt = attempts.next() => match attempt {
+                Some((Ok(stream), address)) => {
+                    stream.set_nodelay(true)?;
+                    return Ok((Box::new(stream), address));
+                }
+                Some((Err(failed), _)) => error = failed,
+                None => return Err(error),
+            },
+            () = tokio::time::sleep(NEXT_ADDRESS_AFTER), if untried.len() > 0 => {}
+        }
+    }
+}
+
+/// Whether this machine has the address: only its own can be bound.
+pub(crate) fn is_local(mut address: SocketAddr) -> bool {
+    address.set_port(0);
+    UdpSocket::bind(address).is_ok()
 }
 
 struct Bound {

@@ -3,6 +3,7 @@
 //! TLS and plain connections share the Raft port, so adopting TLS changes no address.
 
 use std::io::{self, Cursor, ErrorKind};
+use std::net::SocketAddr;
 use std::sync::Arc;
 
 use tokio::io::AsyncReadExt as _;
@@ -11,18 +12,20 @@ use super::credentials::Members;
 use super::stream::{self, HANDSHAKE_RECORD};
 use super::{ERROR_PREFIX, Tls};
 use crate::config::RaftTls;
-use crate::env::{BoxFuture, Incoming, Listener, Net, Stream, Tcp};
+use crate::env::{BoxFuture, Incoming, Listener, Net, Resolver, Stream};
 
 struct MemberNet {
+    plain: Resolver,
     tls: Arc<Tls>,
     allows_plain: bool,
 }
 
 /// The network over which a node reaches its peers.
-pub fn member_net(tls: Option<&Arc<Tls>>) -> Arc<dyn Net> {
+pub fn member_net(plain: Resolver, tls: Option<&Arc<Tls>>) -> Arc<dyn Net> {
     match tls.map(|tls| (tls.clone(), tls.current().values.tls_raft)) {
-        None | Some((_, RaftTls::Off)) => Arc::new(Tcp),
+        None | Some((_, RaftTls::Off)) => Arc::new(plain),
         Some((tls, mode)) => Arc::new(MemberNet {
+            plain,
             tls,
             allows_plain: mode == RaftTls::Prefer,
         }),
@@ -38,12 +41,12 @@ impl MemberNet {
 
 impl Net for MemberNet {
     fn bind<'a>(&'a self, addr: &'a str) -> BoxFuture<'a, io::Result<Box<dyn Listener>>> {
-        Tcp.bind(addr)
+        self.plain.bind(addr)
     }
 
     fn connect<'a>(&'a self, addr: &'a str) -> BoxFuture<'a, io::Result<Stream>> {
         Box::pin(async move {
-            let socket = Tcp.connect(addr).await?;
+            let socket = self.plain.connect(addr).await?;
             let connected = stream::connect(socket, addr, self.configs().dialing).await;
             // A node without TLS takes the ClientHello for an oversized frame, and hangs up. A
             // certificate error is no reason to fall back.
@@ -55,12 +58,20 @@ impl Net for MemberNet {
             });
             match (hung_up, self.allows_plain) {
                 (false, _) => connected,
-                (true, true) => Tcp.connect(addr).await,
+                (true, true) => self.plain.connect(addr).await,
                 (true, false) => Err(io::Error::other(format!(
                     "{ERROR_PREFIX}it closed the connection during the handshake; is its --tls-raft off?"
                 ))),
             }
         })
+    }
+
+    fn look_up<'a>(&'a self, addr: &'a str) -> BoxFuture<'a, Vec<SocketAddr>> {
+        self.plain.look_up(addr)
+    }
+
+    fn prefetch(&self, addr: &str) {
+        self.plain.prefetch(addr);
     }
 
     fn negotiate(&self, socket: Stream) -> BoxFuture<'_, io::Result<Incoming>> {

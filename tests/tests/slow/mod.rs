@@ -5,3 +5,4 @@ mod directory;
 pub(crate) mod disks;
 mod leaders;
 mod side_files;
+mod resolver;

@@ -1,19 +1,30 @@
 //! Binds a node's addresses.
 
 use std::io;
-use std::net::{SocketAddr, ToSocketAddrs as _};
+use std::net::SocketAddr;
 
 use kvd::config::NodeConfig;
 use kvd::daemon::{ClientListeners, Listeners};
-use kvd::env::{Listener, SocketFile, Tcp};
+use kvd::env::{Listener, Resolver, SocketFile, Tcp};
 use kvd::exit;
+use tokio::runtime::Handle;
 
 use crate::Failed;
 
-pub(crate) fn bind_clients(config: &NodeConfig, backlog: u32) -> Result<ClientListeners, Failed> {
+pub(crate) fn bind_clients(
+    resolver: &Resolver,
+    config: &NodeConfig,
+    backlog: u32,
+) -> Result<ClientListeners, Failed> {
     let bind = |addr: Option<&str>, flag| {
         addr.map_or(Ok(Vec::new()), |addr| {
-            bind_all(addr, &config.values.other_addrs(addr), flag, backlog)
+            bind_all(
+                resolver,
+                addr,
+                &config.values.other_addrs(addr),
+                flag,
+                backlog,
+            )
         })
     };
     Ok(ClientListeners {
@@ -44,12 +55,18 @@ pub(crate) async fn bind_socket(
 }
 
 /// Binds every address of `addr`; a name may have several, and one is enough.
-pub(crate) fn bind(addr: &str, flag: &str, backlog: u32) -> Result<Listeners, Failed> {
-    bind_all(addr, &[], flag, backlog)
+pub(crate) fn bind(
+    resolver: &Resolver,
+    addr: &str,
+    flag: &str,
+    backlog: u32,
+) -> Result<Listeners, Failed> {
+    bind_all(resolver, addr, &[], flag, backlog)
 }
 
 /// Binds `addr` and `others`, each of which comes with whether this machine may lack it.
 fn bind_all(
+    resolver: &Resolver,
     addr: &str,
     others: &[(String, bool)],
     flag: &str,
@@ -62,7 +79,8 @@ fn bind_all(
     };
     let others = others.iter().map(|(addr, optional)| (&**addr, *optional));
     for (addr, is_optional) in [(addr, false)].into_iter().chain(others) {
-        match binder.add(addr) {
+        let found = Handle::current().block_on(resolver.local_addresses(addr));
+        match found.and_then(|addresses| binder.add(addresses)) {
             Ok(()) => {}
             Err(error) if is_optional && error.kind() != io::ErrorKind::AddrInUse => {
                 tracing::debug!(%addr, %error, "optional address not bound");
@@ -88,8 +106,7 @@ struct Binder {
 }
 
 impl Binder {
-    fn add(&mut self, addr: &str) -> io::Result<()> {
-        let mut addresses: Vec<_> = addr.to_socket_addrs()?.collect();
+    fn add(&mut self, mut addresses: Vec<SocketAddr>) -> io::Result<()> {
         addresses.sort_by_key(|address| address.is_ipv6());
         let mut result = Err(io::Error::other("the name has no address"));
         for address in addresses {

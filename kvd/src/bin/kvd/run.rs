@@ -6,7 +6,7 @@ use std::sync::Arc;
 use kvd::config::NodeConfig;
 use kvd::daemon::{self, Launch};
 use kvd::data_dir::{Birth, DataDir, DataDirError, check_access, is_half_restored, last_replaced};
-use kvd::env::{Env, NodeScope, Random, SystemClock, Threads};
+use kvd::env::{Env, NodeScope, Random, Resolver, SystemClock, Threads};
 use kvd::exit;
 use kvd::node::{Components, StartError};
 use kvd::raft::log::LogStore;
@@ -63,8 +63,10 @@ fn serve(
 ) -> Result<(), Failed> {
     let _context = io_runtime.enter();
     let tls = Tls::load(&node_config).map_err(|error| Failed::new(exit::CONFIG, error))?;
+    let (resolver, start_saving_addresses) =
+        Resolver::load(&DataDir::address_file(&node_config.values.directory));
     let env = Env {
-        net: tls::member_net(tls.as_ref()),
+        net: tls::member_net(resolver.clone(), tls.as_ref()),
         workers: Arc::new(Threads),
         clock: Arc::new(SystemClock),
         random: Random::from_os(),
@@ -87,16 +89,21 @@ fn serve(
         backend: description.name.clone(),
         found: config.bootstrap,
     };
+    // A slow resolver then costs its delay once, not for each name.
+    for addr in config.join_through.iter().chain([&config.raft_addr]) {
+        env.net.prefetch(addr);
+    }
     // Bind first, so that a second process reports the port conflict rather than the lock.
     let backlog = config.tcp_backlog;
-    let mut clients = bind_clients(&node_config, backlog)?;
-    let mut peers = bind(&config.raft_addr, "--raft-addr", RAFT_BACKLOG)?;
+    let mut clients = bind_clients(&resolver, &node_config, backlog)?;
+    let mut peers = bind(&resolver, &config.raft_addr, "--raft-addr", RAFT_BACKLOG)?;
     let http = node_config
         .http_addr()
-        .map(|addr| bind(addr, "--http-addr", backlog))
+        .map(|addr| bind(&resolver, addr, "--http-addr", backlog))
         .transpose()?;
     check_access(&config.directory).map_err(|error| Failed::new(exit::IO, error))?;
     let mut dir = DataDir::open(&config.directory, &birth, &env.random).map_err(data_dir_failed)?;
+    start_saving_addresses();
     if node_config.is_set("name") {
         dir.offer_name(&config.name).map_err(data_dir_failed)?;
     }

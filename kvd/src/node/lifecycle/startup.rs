@@ -18,6 +18,7 @@ use crate::node::core::{Core, Leadership};
 use crate::node::error::StartError;
 use crate::node::membership::announce::Announcer;
 use crate::node::peer::greeting::Greeter;
+use crate::node::peer::names::prefetch_names;
 use crate::node::services::Services;
 use crate::node::upkeep::maintain::Maintenance;
 use crate::node::upkeep::merge::Merger;
@@ -155,6 +156,7 @@ impl Lifecycle {
             // Pub/Sub must not load the Raft thread.
             self.spawn_io(services.publisher.clone().run()),
             self.spawn_io(services.shard.clone().run()),
+            self.spawn_io(prefetch_names(core.clone(), self.resources.routing.clone())),
             self.spawn_io(services.mover.clone().run()),
             self.spawn(self.clone().watch_raft(core.clone())),
             self.spawn(self.clone().announce(services.announcer.clone())),

@@ -1,7 +1,7 @@
 //! JOIN on the leader: adopt the node, add it as a learner, and promote it once it has caught up.
 
 use std::collections::BTreeSet;
-use std::net::{SocketAddr, ToSocketAddrs as _, UdpSocket};
+use std::net::SocketAddr;
 
 use kvd_core::crash_point;
 use kvd_core::resp::Reply;
@@ -32,6 +32,7 @@ impl Membership {
             raft_addr,
             voter,
         } = request;
+        let found = self.core.env.net.look_up(raft_addr).await;
         let mut open = self.change.lock().await;
         // An earlier caller may have been told that the same JOIN continues.
         let intents = self.intents().await?;
@@ -47,7 +48,7 @@ impl Membership {
             Err(ChangeError::Away(_)) if stood || *begun => return Err(ChangeError::StillPending),
             Err(undone) => return Err(undone),
         }
-        self.can_be_reached_from(raft_addr).await?;
+        self.can_be_reached_from(raft_addr, &found)?;
         // From here on this cluster is not blank, so no other cluster can adopt this node.
         let mut intent = GroupBuilder::internal();
         intent.command(&[
@@ -217,8 +218,12 @@ impl Membership {
     }
 
     /// Refuses a remote node while a member's address is only valid locally: the node could not
-    /// reach that member as its leader.
-    async fn can_be_reached_from(&self, raft_addr: &str) -> Result<(), ChangeError> {
+    /// reach that member as its leader. `found` is what `raft_addr` resolves to.
+    fn can_be_reached_from(
+        &self,
+        raft_addr: &str,
+        found: &[SocketAddr],
+    ) -> Result<(), ChangeError> {
         let members = self.core.members().into_iter().map(|(_, member)| member);
         let mut hidden = members
             .filter(|member| is_loopback(&member.raft_addr) || is_wildcard(&member.raft_addr));
@@ -230,9 +235,7 @@ impl Membership {
         else {
             return Ok(());
         };
-        let target = raft_addr.to_owned();
-        let here = env::blocking(&*self.core.env.workers, move || is_here(&target));
-        if here.await.unwrap_or(true) {
+        if found.is_empty() || found.iter().copied().any(env::is_local) {
             return Ok(());
         }
         Err(ChangeError::because(format_args!(
@@ -411,14 +414,6 @@ fn is_caught_up(
         .map_or(0, |id| id.index);
     let last = metrics.last_log_index.unwrap_or(0);
     Ok(matched >= changed && matched + CAUGHT_UP_LAG_MAX >= last)
-}
-
-/// Whether an address belongs to this machine or cannot be resolved.
-fn is_here(addr: &str) -> bool {
-    let found: Vec<SocketAddr> =
-        { addr.to_socket_addrs() }.map_or_else(|_| Vec::new(), Iterator::collect);
-    // Only a machine's own addresses can be bound.
-    found.is_empty() || { found.iter() }.any(|addr| UdpSocket::bind((addr.ip(), 0)).is_ok())
 }
 
 #[cfg(test)]

@@ -8,6 +8,7 @@
 
 pub(super) mod client_addrs;
 pub(super) mod greeting;
+pub(super) mod names;
 pub(super) mod publish;
 pub(super) mod status;
 

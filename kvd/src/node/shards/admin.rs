@@ -13,6 +13,7 @@ impl ShardNode {
     pub(super) async fn add(&self, addition: Addition) -> Outcome<Reply> {
         let addr = &addition.raft_addr;
         let cannot = |cause: &str| Reply::error(format!("ERR cannot add {addr}: {cause}"));
+        self.look_up([addr]).await;
         self.catch_up().await?;
         if self.routing().shared().is_some() {
             if self.serving_table().await?.state.is_removed() {
@@ -67,6 +68,8 @@ impl ShardNode {
             return Ok(Reply::bulk(name));
         }
 
+        let addrs: Vec<_> = new.members.iter().map(|it| &it.raft_addr).collect();
+        self.look_up(addrs).await;
         let mut map = self.found().await?;
         let shard = Shard {
             id: self.core.env.random.next(),

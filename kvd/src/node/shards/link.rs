@@ -235,6 +235,15 @@ impl ShardNode {
             + Duration::from_secs_f64(cost as f64 / RATE_MIN as f64)
     }
 
+    /// Waits for the resolver before a first contact, since a call has no time for a slow one.
+    pub(super) async fn look_up(&self, addrs: impl IntoIterator<Item = &String>) {
+        let mut look_ups = Vec::new();
+        for addr in addrs {
+            look_ups.push(self.core.env.net.look_up(addr));
+        }
+        futures_util::future::join_all(look_ups).await;
+    }
+
     /// Sends an encoded request to whichever node is at `addr`. The error says why there is no reply.
     async fn call(&self, addr: &str, request: Bytes, patience: Duration) -> Result<Reply, String> {
         match self.core.peers.call(0, addr, request, patience).await {
@@ -294,6 +303,8 @@ impl ShardNode {
             if is_shard {
                 return Ok(answer);
             }
+            // The member's name may have another address by the next call.
+            self.core.peers.redial(0, &member.raft_addr);
             // It may be that shard's replacement, and know of this shard's.
             answer.map.iter().for_each(|map| self.judge_succession(map));
             Err(format!("another cluster answers at {}", member.raft_addr))

@@ -47,6 +47,7 @@ impl ShardNode {
             if new.is_empty() {
                 break;
             }
+            self.look_up(&new).await;
             let found = join_all(new.iter().map(|addr| self.describe(addr, &question))).await;
             for (addr, answer) in new.iter().zip(found) {
                 let answer = match answer {

@@ -547,6 +547,12 @@ impl RequestClient {
         shared.get(&key)?.age()
     }
 
+    /// Makes the next call to `target` at `addr` open a new connection. Running calls continue.
+    pub(crate) fn redial(&self, target: NodeId, addr: &str) {
+        let mut shared = self.links.shared.lock().expect("no panic while held");
+        shared.remove(&(target, addr.to_owned(), ConnKind::Request));
+    }
+
     /// Drops all connections after this node has changed its identity. The next call reconnects.
     pub fn disconnect(&self) {
         self.links.clear();

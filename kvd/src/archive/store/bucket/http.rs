@@ -27,6 +27,7 @@ use tokio::time::{Instant, Sleep, sleep, timeout_at};
 
 use super::BucketLimits;
 use super::client::root_cause;
+use super::names::StoreNames;
 use super::secrets::Secrets;
 
 /// The unit in which an upload's progress is seen.
@@ -78,6 +79,7 @@ impl Connector {
         let mut builder = reqwest::Client::builder()
             .user_agent(agent.unwrap_or(concat!("kvd/", env!("CARGO_PKG_VERSION")).to_owned()))
             .connect_timeout(connect_timeout(options))
+            .dns_resolver(StoreNames)
             .http1_only();
         if let Some(url) = options.get_config_value(&Key::ProxyUrl) {
             let excluded = options.get_config_value(&Key::ProxyExcludes);

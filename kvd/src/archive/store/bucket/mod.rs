@@ -6,6 +6,7 @@
 mod client;
 mod http;
 mod lock;
+mod names;
 mod secrets;
 mod transfer;
 
