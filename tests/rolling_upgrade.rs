@@ -243,3 +243,28 @@ fn a_member_on_the_release_takes_part_while_the_others_prefer_tls() {
     exercise(&nodes, &load, "two members prefer TLS");
     load.finish(&nodes);
 }
+
+#[test]
+fn a_member_on_the_release_takes_part_with_either_secret_of_a_rotation() {
+    let _alone = alone();
+    let temp = tempfile::tempdir().unwrap();
+    let [old, new] = ["old", "new"].map(|name| {
+        let file = temp.path().join(name);
+        std::fs::write(&file, name.repeat(8)).unwrap();
+        kvd_tests::text(&file).to_owned()
+    });
+    let own = format!("{old}-copy");
+    std::fs::copy(&old, &own).unwrap();
+    let node =
+        |name, file| Node::new(temp.path(), name, "redb").with(&["--cluster-secret-file", file]);
+    let both = |name| node(name, &new).with(&["--old-cluster-secret-file", &old]);
+    let mut nodes = [node("node0", &own), both("node1"), both("node2")];
+    nodes[0].run_from(&release());
+    join(&mut nodes);
+    let load = Load::start(&nodes, level_of(&nodes[0]));
+    exercise(&nodes, &load, "the release has the old secret");
+    std::fs::copy(&new, &own).unwrap();
+    restart(&mut nodes[0], &release());
+    exercise(&nodes, &load, "the release has the new secret");
+    load.finish(&nodes);
+}

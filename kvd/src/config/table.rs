@@ -204,6 +204,9 @@ settings! {
             Defaults("no limit");
         /// File with the shared secret that authenticates the nodes, at least 16 bytes
         cluster_secret_file: Option<PathBuf> = None, Optional(Path("FILE"));
+        /// File with a second secret that is accepted during a rotation; it may be absent or empty.
+        /// SIGHUP reloads both files
+        old_cluster_secret_file: Option<PathBuf> = None, Optional(Path("FILE"));
         /// Allow a non-loopback Raft address without a secret. Anyone who can reach that port can
         /// read and change all data
         insecure_raft: bool = false, Bool, Switch;

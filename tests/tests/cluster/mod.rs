@@ -13,5 +13,6 @@ pub(crate) mod identity;
 pub(crate) mod leave;
 pub(crate) mod raft_suite;
 pub(crate) mod replicas;
+pub(crate) mod secret;
 pub(crate) mod sentinel;
 pub(crate) mod sentinel_port;

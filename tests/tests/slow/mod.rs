@@ -4,5 +4,5 @@ pub(crate) mod delays;
 mod directory;
 pub(crate) mod disks;
 mod leaders;
-mod side_files;
 mod resolver;
+mod side_files;

@@ -12,6 +12,7 @@ use tokio::signal::unix::SignalKind;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
+use crate::secret::ClusterSecrets;
 use crate::signals::{StopSignals, listen};
 use crate::{logging, supervisor};
 
@@ -21,14 +22,15 @@ const SIGNAL_DEBOUNCE: Duration = Duration::from_millis(500);
 
 pub(crate) struct NodeProcess {
     tls: Option<Arc<Tls>>,
+    secrets: Option<ClusterSecrets>,
     /// Since when the node has been asked to stop, by a signal or by SHUTDOWN.
     stop: watch::Sender<Option<Instant>>,
 }
 
 impl NodeProcess {
-    pub(crate) fn new(tls: Option<Arc<Tls>>) -> Self {
+    pub(crate) fn new(tls: Option<Arc<Tls>>, secrets: Option<ClusterSecrets>) -> Self {
         let stop = watch::Sender::new(None);
-        NodeProcess { tls, stop }
+        NodeProcess { tls, secrets, stop }
     }
 }
 
@@ -44,6 +46,9 @@ impl Process for NodeProcess {
         let failed = |failed: crate::Failed| io::Error::other(failed.message);
         let mut signals = StopSignals::new().map_err(failed)?;
         let mut hangup = listen(SignalKind::hangup()).map_err(failed)?;
+        if let Some(secrets) = self.secrets.take() {
+            kvd::env::spawn(secrets.reload_on(listen(SignalKind::hangup()).map_err(failed)?));
+        }
         let (stop, tls) = (self.stop.clone(), self.tls.clone());
         kvd::env::spawn(async move {
             loop {

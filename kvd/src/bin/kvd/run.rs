@@ -10,14 +10,15 @@ use kvd::env::{Env, NodeScope, Random, Resolver, SystemClock, Threads};
 use kvd::exit;
 use kvd::node::{Components, StartError};
 use kvd::raft::log::LogStore;
-use kvd::raft::transport::Auth;
+use kvd::raft::transport::NoAuth;
 use kvd::tls::{self, Tls};
 use kvd_core::storage::Calls;
 
 use crate::pid_file::PidFile;
 use crate::ports::{bind, bind_clients, bind_socket};
 use crate::process::NodeProcess;
-use crate::{Failed, logging, plugin, redis_data, secret};
+use crate::secret::ClusterSecrets;
+use crate::{Failed, logging, plugin, redis_data};
 
 /// The length of the Raft port's accept queue.
 const RAFT_BACKLOG: u32 = 511;
@@ -38,7 +39,7 @@ pub(crate) fn run(node_config: NodeConfig) -> Result<(), Failed> {
     kvd::archive::check_location(&node_config, !DataDir::exists(&config.directory))
         .map_err(|error| Failed::new(exit::USAGE, error))?;
     kvd::env::raise_descriptor_limit();
-    let auth = secret::peer_auth(&node_config)?;
+    let secrets = ClusterSecrets::load(&node_config)?;
     let io_runtime = tokio::runtime::Builder::new_multi_thread()
         .thread_name("kvd-io")
         .enable_all()
@@ -49,7 +50,7 @@ pub(crate) fn run(node_config: NodeConfig) -> Result<(), Failed> {
     kvd::env::spawn_on(&raft_runtime, async {
         drop(base2histogram::Histogram::<()>::new())
     });
-    let served = serve(node_config, auth, io_runtime.handle(), raft_runtime);
+    let served = serve(node_config, secrets, io_runtime.handle(), raft_runtime);
     // Everything is closed, so reads that are still running can be abandoned.
     io_runtime.shutdown_background();
     served
@@ -57,7 +58,7 @@ pub(crate) fn run(node_config: NodeConfig) -> Result<(), Failed> {
 
 fn serve(
     mut node_config: NodeConfig,
-    auth: Arc<dyn Auth>,
+    secrets: Option<ClusterSecrets>,
     io_runtime: &tokio::runtime::Handle,
     raft_runtime: tokio::runtime::Handle,
 ) -> Result<(), Failed> {
@@ -143,7 +144,10 @@ fn serve(
         scope: NodeScope::new(env.random.clone(), false),
         open_engine,
         open_log: Arc::new(LogStore::open),
-        auth,
+        auth: match &secrets {
+            Some(secrets) => secrets.keyring.clone(),
+            None => Arc::new(NoAuth),
+        },
         fatal: Arc::new(|code, reason| {
             logging::exit_with(code, || match code {
                 exit::CONFIG => {
@@ -155,7 +159,7 @@ fn serve(
             })
         }),
     };
-    let mut process = NodeProcess::new(tls.clone());
+    let mut process = NodeProcess::new(tls.clone(), secrets);
     let launch = Launch {
         components,
         config: node_config,

@@ -1,46 +1,111 @@
-//! Sets up peer authentication from the cluster secret file.
+//! Sets up peer authentication from the cluster secret files, and reloads them.
 
+use std::io::ErrorKind;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use kvd::config::{self, NodeConfig, TextFile};
-use kvd::env::Random;
+use kvd::env::{self, Random, Threads};
 use kvd::exit;
-use kvd::raft::transport::{Auth, NoAuth, Secret};
+use kvd::raft::transport::{Auth, Keyring, Secret};
+use tokio::signal::unix::Signal;
 
 use crate::Failed;
 
 const SECRET_BYTES_MIN: usize = 16;
 
-pub(crate) fn peer_auth(node: &NodeConfig) -> Result<Arc<dyn Auth>, Failed> {
-    let config = &node.values;
-    let Some(path) = &config.cluster_secret_file else {
-        if config::is_loopback(&config.raft_addr)
-            || config.insecure_raft
-            || node.certificates_prove_membership()
-        {
-            return Ok(Arc::new(NoAuth));
+/// A node's secrets, and the files that they come from.
+#[derive(Clone)]
+pub(crate) struct ClusterSecrets {
+    pub(crate) keyring: Arc<Keyring>,
+    current: PathBuf,
+    old: Option<PathBuf>,
+}
+
+impl ClusterSecrets {
+    /// `None` if the node has no secret and needs none.
+    pub(crate) fn load(node: &NodeConfig) -> Result<Option<Self>, Failed> {
+        let Some(current) = node.values.cluster_secret_file.clone() else {
+            return check_needs_none(node).map(|()| None);
+        };
+        let old = node.values.old_cluster_secret_file.clone();
+        let keyring = Arc::new(Keyring::new(read(&current)?, read_old(old.as_deref())?));
+        Ok(Some(ClusterSecrets {
+            keyring,
+            current,
+            old,
+        }))
+    }
+
+    /// Reloads the files after each signal. A hung read holds up only the next reload.
+    pub(crate) async fn reload_on(self, mut signal: Signal) {
+        while signal.recv().await.is_some() {
+            let this = self.clone();
+            if let Some(Err(failed)) = env::blocking(&Threads, move || this.reload()).await {
+                let reason = failed.message;
+                tracing::warn!("{reason}; the reload failed and the secrets stay as they were");
+            }
         }
-        let message = format!(
-            "raft-addr {} can be reached from elsewhere, and there is no cluster secret",
-            config.raft_addr
-        );
-        let hint = "--cluster-secret-file FILE, --tls-raft require with --tls-raft-ca-cert-file, or \
-             --insecure-raft if only members can reach the port";
-        return Err(Failed::new(exit::USAGE, message).with_hint(Some(hint)));
-    };
-    let failed = |reason: String| {
-        Failed::new(
-            exit::CONFIG,
-            format!("cluster secret {}: {reason}", path.display()),
-        )
-        .with_hint(Some(
-            "`openssl rand -hex 32 > FILE` creates one; copy it to every node",
-        ))
-    };
-    let file = TextFile::read(path).map_err(|error| failed(error.to_string()))?;
+    }
+
+    fn reload(&self) -> Result<(), Failed> {
+        let (current, old) = (read(&self.current)?, read_old(self.old.as_deref())?);
+        let accepts_old = old.is_some();
+        self.keyring.replace(current, old);
+        tracing::info!(accepts_old, "cluster secret reloaded");
+        Ok(())
+    }
+}
+
+fn check_needs_none(node: &NodeConfig) -> Result<(), Failed> {
+    let config = &node.values;
+    if config.old_cluster_secret_file.is_some() {
+        let message = "--old-cluster-secret-file needs --cluster-secret-file";
+        return Err(Failed::new(exit::USAGE, message));
+    }
+    if config::is_loopback(&config.raft_addr)
+        || config.insecure_raft
+        || node.certificates_prove_membership()
+    {
+        return Ok(());
+    }
+    let message = format!(
+        "raft-addr {} can be reached from elsewhere, and there is no cluster secret",
+        config.raft_addr
+    );
+    let hint = "--cluster-secret-file FILE, --tls-raft require with --tls-raft-ca-cert-file, or \
+         --insecure-raft if only members can reach the port";
+    Err(Failed::new(exit::USAGE, message).with_hint(Some(hint)))
+}
+
+fn unusable(path: &Path, reason: impl std::fmt::Display) -> Failed {
+    let message = format!("cluster secret {}: {reason}", path.display());
+    let hint = "`openssl rand -hex 32 > FILE` creates one; copy it to every node";
+    Failed::new(exit::CONFIG, message).with_hint(Some(hint))
+}
+
+fn read(path: &Path) -> Result<Arc<dyn Auth>, Failed> {
+    let file = TextFile::read(path).map_err(|error| unusable(path, error))?;
+    parse(path, &file)
+}
+
+fn read_old(path: Option<&Path>) -> Result<Option<Arc<dyn Auth>>, Failed> {
+    let Some(path) = path else { return Ok(None) };
+    match TextFile::read(path) {
+        Ok(file) if file.raw().trim_ascii().is_empty() => Ok(None),
+        Ok(file) => parse(path, &file).map(Some),
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
+        Err(error) => Err(unusable(path, error)),
+    }
+}
+
+fn parse(path: &Path, file: &TextFile) -> Result<Arc<dyn Auth>, Failed> {
     let key = |bytes: &[u8]| Secret::new(bytes.trim_ascii(), Random::from_os());
     if file.raw().trim_ascii().len() < SECRET_BYTES_MIN {
-        return Err(failed(format!("shorter than {SECRET_BYTES_MIN} bytes")));
+        return Err(unusable(
+            path,
+            format!("shorter than {SECRET_BYTES_MIN} bytes"),
+        ));
     }
     let text = file
         .text()

@@ -3,6 +3,7 @@
 use hmac::{Hmac, KeyInit as _, Mac as _};
 use sha2::Sha256;
 
+use super::keyring::Keyring;
 use crate::env::Random;
 
 /// Proves knowledge of the cluster secret without revealing it.
@@ -15,6 +16,12 @@ pub trait Auth: Send + Sync {
 
     /// Whether `proof` is a valid proof over `said`.
     fn verify(&self, said: &[u8], proof: &[u8]) -> bool;
+
+    /// The secrets to choose from, if there can be several.
+    #[doc(hidden)]
+    fn keyring(&self) -> Option<&Keyring> {
+        None
+    }
 }
 
 /// No authentication: every peer reaches the gate.

@@ -20,6 +20,7 @@ use tokio::io::{ReadHalf, WriteHalf, split};
 
 use super::auth::Secret;
 use super::frame::{Burst, FrameReader, WireError};
+use super::keyring::{ConnSecret, Keyring};
 use super::{ConnKind, Context, HANDSHAKE_FRAME_BYTES_MAX, Limits, PROTOCOL_VERSION};
 use crate::data_dir::incarnation::Incarnations;
 use crate::env::{BoxFuture, Incoming, Random, Stream};
@@ -238,6 +239,7 @@ fn same_cluster(own: u128, other: u128) -> Result<(), Refusal> {
 /// A connection after a successful handshake.
 pub(super) struct Conn {
     pub(super) hello: Hello,
+    pub(super) secret: ConnSecret,
     pub(super) reader: FrameReader<ReadHalf<Stream>>,
     pub(super) writer: WriteHalf<Stream>,
 }
@@ -287,17 +289,16 @@ pub(super) async fn dial(
     r.finish("challenge")?;
     // The acceptor's proof covers its challenge, excluding the proof itself.
     let unproven = &challenge[..challenge.len() - proof.len() - 4];
-    if !ctx
-        .auth
-        .verify(&transcript(b"acceptor", &said_hello, unproven), &proof)
-    {
+    let proven = transcript(b"acceptor", &said_hello, unproven);
+    let Some(secret) = ConnSecret::of_proof(&ctx.auth, &proven, &proof) else {
         return Err(Refusal::new(RefusalCode::Auth, "peer did not prove the secret").into());
-    }
+    };
 
     let mut said = Vec::new();
     put_blob(
         &mut said,
-        &ctx.auth
+        &secret
+            .key
             .prove(&transcript(b"dialer", &said_hello, &challenge)),
     );
     send(&mut writer, &ctx.limits, PROOF, &said).await?;
@@ -313,11 +314,13 @@ pub(super) async fn dial(
     if hello.target != 0 {
         ctx.gate.record(&welcome).await?;
     }
+    secret.note(welcome.node, true);
     Ports::read(&mut r).report(welcome.node, &*ctx.gate);
     reader.set_limit(frame_limit(&ctx.limits, kind));
     Ok((
         Conn {
             hello,
+            secret,
             reader,
             writer,
         },
@@ -334,10 +337,11 @@ pub(super) async fn accept(ctx: &Context, stream: Stream) -> Result<Conn> {
     let (read, mut writer) = split(stream);
     let mut reader = FrameReader::new(read, HANDSHAKE_FRAME_BYTES_MAX);
     match greet(ctx, &mut reader, &mut writer).await {
-        Ok(hello) => {
+        Ok((hello, secret)) => {
             reader.set_limit(frame_limit(&ctx.limits, hello.kind));
             Ok(Conn {
                 hello,
+                secret,
                 reader,
                 writer,
             })
@@ -383,30 +387,34 @@ async fn greet(
     ctx: &Context,
     reader: &mut FrameReader<ReadHalf<Stream>>,
     writer: &mut WriteHalf<Stream>,
-) -> Result<Hello> {
+) -> Result<(Hello, ConnSecret)> {
     let said_hello = receive(reader, HELLO).await?;
     let (hello, ports) = decode_hello(said_hello.clone())?;
+    let secret = ConnSecret::for_dialer(&ctx.auth, hello.sender.node, &hello.nonce);
 
     let mut challenge = Vec::new();
     challenge.extend_from_slice(MAGIC);
     challenge.extend_from_slice(&PROTOCOL_VERSION.to_le_bytes());
-    put_blob(&mut challenge, &ctx.auth.nonce());
-    let proof = ctx
-        .auth
+    put_blob(&mut challenge, &secret.key.nonce());
+    let proof = secret
+        .key
         .prove(&transcript(b"acceptor", &said_hello, &challenge));
     put_blob(&mut challenge, &proof);
     send(writer, &ctx.limits, CHALLENGE, &challenge).await?;
 
-    let mut r = Reader::new(receive(reader, PROOF).await?);
+    // A dialer that lacks this secret hangs up.
+    let answer = receive(reader, PROOF).await;
+    let mut r = Reader::new(answer.inspect_err(|_| secret.note(hello.sender.node, false))?);
     let proof = blob(&mut r)?;
     r.finish("proof")?;
-    if !ctx
-        .auth
+    if !secret
+        .key
         .verify(&transcript(b"dialer", &said_hello, &challenge), &proof)
     {
         return Err(Refusal::new(RefusalCode::Auth, "the secret was not proven").into());
     }
 
+    secret.note(hello.sender.node, true);
     let welcome = ctx.gate.admit(&hello)?;
     ctx.gate.record(&hello.sender).await?;
     ports.report(hello.sender.node, &*ctx.gate);
@@ -414,7 +422,7 @@ async fn greet(
     put_identity(&mut said, &welcome);
     Ports::put(&mut said, &*ctx.gate);
     send(writer, &ctx.limits, WELCOME, &said).await?;
-    Ok(hello)
+    Ok((hello, secret))
 }
 
 /// Sends a refusal, after which the connection ends.
@@ -616,13 +624,11 @@ pub fn fuzz_handshake(data: &[u8]) {
         .build()
         .expect("a runtime");
     runtime.block_on(async {
+        let key = |secret: &[u8]| Arc::new(Secret::new(secret, Random::from_seed(1)));
         let context = Context {
             net: Arc::new(crate::env::Tcp),
             gate: Arc::new(Anyone),
-            auth: Arc::new(Secret::new(
-                b"a secret of the cluster",
-                Random::from_seed(1),
-            )),
+            auth: Arc::new(Keyring::new(key(b"the secret"), Some(key(b"the old one")))),
             limits: Limits::default(),
             io: tokio::runtime::Handle::current(),
             raft: tokio::runtime::Handle::current(),

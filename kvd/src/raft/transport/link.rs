@@ -68,6 +68,8 @@ pub(super) struct Live {
 /// The requests in flight on a connection.
 struct State {
     dead: Option<String>,
+    /// New requests take a new connection. This one closes after its last request.
+    is_retired: bool,
     next: u32,
     waiting: BTreeMap<u32, Waiting>,
     /// Their total size.
@@ -181,6 +183,11 @@ impl Live {
         lock(&self.state).dead.is_some()
     }
 
+    fn takes_requests(&self) -> bool {
+        let state = lock(&self.state);
+        state.dead.is_none() && !state.is_retired
+    }
+
     /// Closes the connection and fails all in-flight requests.
     pub(super) fn kill(&self, why: &str) {
         lock(&self.state).dead.get_or_insert_with(|| why.to_owned());
@@ -226,7 +233,7 @@ impl Link {
         let receiver = {
             let mut slot = self.slot.lock().expect("no panic while held");
             match &mut *slot {
-                Slot::Live(live) if !live.is_dead() => return Ok(live.clone()),
+                Slot::Live(live) if live.takes_requests() => return Ok(live.clone()),
                 Slot::Connecting(callers) => {
                     // Drop the callers that have given up.
                     callers.retain(|caller| !caller.is_closed());
@@ -262,6 +269,7 @@ impl Link {
                 let (queue, requests) = mpsc::unbounded_channel();
                 let state = Arc::new(Mutex::new(State {
                     dead: None,
+                    is_retired: false,
                     next: 1,
                     waiting: BTreeMap::new(),
                     bytes: 0,
@@ -400,6 +408,7 @@ async fn run_connection(
         mut reader,
         mut writer,
         hello,
+        secret,
     } = conn;
     let limits = &ctx.limits;
     let frame_max = frame_limit(limits, hello.kind);
@@ -433,11 +442,19 @@ async fn run_connection(
             }
         }
     };
+    let rotation = async {
+        // Raft repeats a lost message, but the outcome of a lost request is unknown.
+        if hello.kind == ConnKind::Request {
+            secret.outdated().await;
+            lock(state).is_retired = true;
+        }
+        secret.dropped().await
+    };
     tokio::select! {
         biased;
+        error = rotation => error,
         Err(error) = read => error,
         Err(error) = write => error,
-        else => WireError::Closed,
     }
 }
 

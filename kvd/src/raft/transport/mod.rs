@@ -22,6 +22,7 @@ mod auth;
 mod client;
 mod frame;
 mod handshake;
+mod keyring;
 mod link;
 mod message;
 mod patient;
@@ -40,6 +41,8 @@ pub use auth::{Auth, NoAuth, Secret};
 pub use client::{PeerConn, Peers, RequestClient};
 pub use frame::WireError;
 pub use handshake::{Gate, Hello, Identity, Refusal, RefusalCode, Welcome};
+#[doc(hidden)]
+pub use keyring::Keyring;
 pub use link::CallError;
 pub(crate) use patient::PatientPort;
 pub use server::{PeerIdentity, PortError, RaftPort, RaftSlot, RequestHandler, Service, serve};

@@ -286,6 +286,7 @@ async fn connection(
             Ok(conn) => conn?,
             Err(_) => return Err(WireError::Silent(limits.handshake).into()),
         };
+        let secret = conn.secret.clone();
         match conn.hello.kind {
             ConnKind::Append | ConnKind::Control | ConnKind::Request => {
                 let (own, permit) = (service.clone(), permit.clone());
@@ -296,12 +297,15 @@ async fn connection(
                         _ => serve_requests(&own, conn).await,
                     }
                 };
-                on_raft(&service.ctx.raft, served).await?;
+                secret
+                    .while_accepted(on_raft(&service.ctx.raft, served))
+                    .await?;
             }
             ConnKind::Snapshot => {
                 let (raft, sink) = (service.raft.get(), service.sink.clone());
-                transfer::receive(&service.ctx, conn, raft, sink, service.snapshots.clone())
-                    .await?;
+                let received =
+                    transfer::receive(&service.ctx, conn, raft, sink, service.snapshots.clone());
+                secret.while_accepted(received).await?;
             }
         }
         Ok::<(), HandshakeError>(())

@@ -819,6 +819,114 @@ async fn wrong_cluster_target_and_secret_are_refused() {
     }
 }
 
+fn key(secret: &str) -> Arc<dyn Auth> {
+    Arc::new(Secret::new(secret.as_bytes(), Random::from_seed(1)))
+}
+
+fn keyring(secrets: &[&str]) -> Arc<Keyring> {
+    Arc::new(Keyring::new(
+        key(secrets[0]),
+        secrets.get(1).copied().map(key),
+    ))
+}
+
+fn client_with(world: &World, auth: Arc<dyn Auth>) -> RequestClient {
+    let mut ctx = context(&world.net, identity(CLIENT, 1));
+    ctx.auth = auth;
+    RequestClient::new(Arc::new(ctx))
+}
+
+#[tokio::test]
+async fn peers_connect_if_they_have_a_secret_in_common() {
+    let all: [&[&str]; 6] = [
+        &["a"],
+        &["b"],
+        &["c"],
+        &["a", "b"],
+        &["b", "a"],
+        &["c", "b"],
+    ];
+    for accepted in all {
+        let world = World::with(Arc::new(MemoryNet::default()), |ctx| {
+            ctx.auth = keyring(accepted)
+        })
+        .await;
+        for offered in all {
+            let client = client_with(&world, keyring(offered));
+            assert_eq!(
+                client.identify(SERVER, &world.addr).await.is_ok(),
+                offered.iter().any(|it| accepted.contains(it)),
+                "{offered:?} to {accepted:?}"
+            );
+        }
+        world.stop().await;
+    }
+}
+
+/// A plain [`Secret`] shakes hands as the releases up to 0.4.0 do.
+#[tokio::test]
+async fn a_peer_that_sends_no_tags_needs_either_secret() {
+    let both = World::with(Arc::new(MemoryNet::default()), |ctx| {
+        ctx.auth = keyring(&["new", "old"])
+    })
+    .await;
+    for (secret, is_known) in [
+        ("old", true),
+        ("new", true),
+        ("old", true),
+        ("guess", false),
+    ] {
+        let client = client_with(&both, key(secret));
+        drop(client.identify(SERVER, &both.addr).await);
+        for _ in 0..3 {
+            while both.service.connections() > 0 {
+                tokio::task::yield_now().await;
+            }
+            assert_eq!(client.identify(SERVER, &both.addr).await.is_ok(), is_known);
+        }
+        let one = World::with(Arc::new(MemoryNet::default()), |ctx| ctx.auth = key(secret)).await;
+        let client = client_with(&one, keyring(&["new", "old"]));
+        assert_eq!(client.identify(SERVER, &one.addr).await.is_ok(), is_known);
+        one.stop().await;
+    }
+    both.stop().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_rotation_loses_no_request_and_closes_the_connections_of_the_old_secret() {
+    let (dialer, acceptor) = (keyring(&["old"]), keyring(&["old"]));
+    let world = World::with(Arc::new(MemoryNet::default()), |ctx| {
+        ctx.auth = acceptor.clone()
+    })
+    .await;
+    let client = client_with(&world, dialer.clone());
+    let left_out = client_with(&world, key("old"));
+    for (ring, old) in [
+        (&dialer, Some("old")),
+        (&acceptor, Some("old")),
+        (&acceptor, None),
+        (&dialer, None),
+    ] {
+        ring.replace(key("new"), old.map(key));
+        // A request is in flight at every moment.
+        for _ in 0..10 {
+            let call = client.call(SERVER, &world.addr, Bytes::from_static(b"hang"), PATIENCE);
+            let release = async {
+                tokio::time::sleep(Duration::from_millis(700)).await;
+                world.echo.release.notify_one();
+            };
+            assert_eq!(tokio::join!(call, release).0.unwrap(), "hang");
+        }
+        let call = left_out.call(SERVER, &world.addr, Bytes::new(), PATIENCE);
+        assert_eq!(call.await.is_ok(), old.is_some());
+    }
+    assert!(
+        world.service.connections() <= 2,
+        "renewed connections close"
+    );
+    world.stop().await;
+}
+
 /// Sends raw bytes and returns the acceptor's output until it closes.
 async fn answer_to(world: &World, bytes: &[u8]) -> Vec<u8> {
     let mut stream = world.net.connect(&world.addr).await.unwrap();

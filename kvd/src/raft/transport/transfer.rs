@@ -63,7 +63,9 @@ pub(super) async fn send(
     };
     crash_point!("send_before");
     let conn = connect(ctx, ConnKind::Snapshot, target, addr).await?;
-    let vote = send_spool(ctx, conn, vote, &meta, &spool)
+    let secret = conn.secret.clone();
+    let vote = secret
+        .while_accepted(send_spool(ctx, conn, vote, &meta, &spool))
         .await
         .map_err(|error| CallError::Lost(format!("snapshot: {error}")))?;
     hold.arrived();
@@ -81,6 +83,7 @@ async fn send_spool(
         mut reader,
         mut writer,
         hello,
+        ..
     } = conn;
     let limits = &ctx.limits;
     let write = async {
