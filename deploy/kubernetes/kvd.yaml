@@ -75,10 +75,10 @@ spec:
           image: kvd:local
           args:
             - --name=$(POD)
-            - --addr=0.0.0.0:6379
+            - --addr=[::]:6379
             - --announce-addr=$(POD).kvd-peers.$(NAMESPACE).svc:6379
-            - --http-addr=0.0.0.0:8379
-            - --raft-addr=0.0.0.0:19000
+            - --http-addr=[::]:8379
+            - --raft-addr=[::]:19000
             - --initial-members=kvd-0=kvd-0.kvd-peers:19000
             - --initial-members=kvd-1=kvd-1.kvd-peers:19000
             - --initial-members=kvd-2=kvd-2.kvd-peers:19000

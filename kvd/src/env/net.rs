@@ -1,12 +1,13 @@
 //! The real network: TCP through tokio.
 
 use std::io;
-use std::net::{SocketAddr, UdpSocket};
+use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 use std::os::fd::{AsRawFd as _, RawFd};
 use std::time::Duration;
 
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
+use rustix::io::Errno;
 use rustix::net::sockopt;
 use tokio::net::{TcpListener, TcpSocket, TcpStream, lookup_host};
 
@@ -51,7 +52,17 @@ impl Tcp {
         let socket = match addr {
             SocketAddr::V4(_) => TcpSocket::new_v4(),
             SocketAddr::V6(_) => TcpSocket::new_v6(),
-        }?;
+        };
+        let is_for_both = addr.ip() == Ipv6Addr::UNSPECIFIED && !ipv6_only;
+        let socket = match socket {
+            // The kernel has no IPv6.
+            Err(error)
+                if is_for_both && Errno::from_io_error(&error) == Some(Errno::AFNOSUPPORT) =>
+            {
+                return Self::listen((Ipv4Addr::UNSPECIFIED, addr.port()).into(), backlog);
+            }
+            socket => socket?,
+        };
         socket.set_reuseaddr(true)?;
         if ipv6_only && addr.is_ipv6() {
             sockopt::set_ipv6_v6only(&socket, true)?;
@@ -146,7 +157,9 @@ impl Listener for Bound {
         Box::pin(async move {
             loop {
                 match self.listener.accept().await {
-                    Ok((stream, peer)) => {
+                    Ok((stream, mut peer)) => {
+                        // On `::`, an IPv4 peer arrives as `::ffff:a.b.c.d`.
+                        peer.set_ip(peer.ip().to_canonical());
                         // This fails only if the connection is already gone.
                         if stream.set_nodelay(true).is_ok() {
                             return Ok((Box::new(stream) as Stream, peer.to_string()));

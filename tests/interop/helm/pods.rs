@@ -242,14 +242,16 @@ impl Namespace {
             }
         }
         let mut word = word.to_owned();
-        let any = self.ips.get(pod).map(|ip| ("0.0.0.0", ip));
+        let any = self.ips.get(pod).map(|ip| ("[::]", ip));
         for (host, ip) in self.hosts.iter().map(|(host, ip)| (&**host, ip)).chain(any) {
             for (usual, port) in PORTS.into_iter().zip(self.ports) {
                 word = word.replace(&format!("{host}:{usual}"), &format!("{ip}:{port}"));
             }
         }
         assert!(
-            !word.contains(".svc") && !word.contains("0.0.0.0"),
+            ![".svc", "0.0.0.0", "[::]"]
+                .iter()
+                .any(|host| word.contains(host)),
             "{word} does not resolve"
         );
         word

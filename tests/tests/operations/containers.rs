@@ -7,11 +7,12 @@ use std::path::PathBuf;
 use std::process::{Command, Output};
 
 use kvd::exit;
-use kvd_tests::{built, free_port, http, repository, shared, text, until};
+use kvd_tests::{Client, built, free_port, http, repository, shared, text, until};
 use tempfile::TempDir;
 
-use crate::dialogue::Dialogue as _;
+use crate::dialogue::{Dialogue as _, shown};
 use crate::operations::settings::Process;
+use crate::preload::preload;
 
 fn deploy(file: &str) -> String {
     fs::read_to_string(repository().join("deploy").join(file)).unwrap()
@@ -71,7 +72,9 @@ impl Host {
         for name in [".kvd-peers", ".$(NAMESPACE).svc"] {
             word = word.replace(name, "");
         }
-        word = word.replace("0.0.0.0:", &format!("kvd-{n}:"));
+        for any in ["0.0.0.0:", "[::]:"] {
+            word = word.replace(any, &format!("kvd-{n}:"));
+        }
         for member in 0..3 {
             word = word.replace(
                 &format!("kvd-{member}:"),
@@ -181,6 +184,30 @@ fn the_health_check_of_compose_needs_a_quorum_but_no_user() {
             .count(),
         3
     );
+}
+
+#[test]
+fn the_host_that_pods_bind_serves_each_ip_version_that_the_kernel_has() {
+    let (_shared, manifest) = (shared(), deploy("kubernetes/kvd.yaml"));
+    for flag in ["- --addr=", "- --http-addr=", "- --raft-addr="] {
+        assert!(values(&manifest, flag).next().unwrap().starts_with("[::]:"));
+    }
+    let has_ipv6 = std::net::UdpSocket::bind("[::1]:0").is_ok();
+    let no_ipv6 = preload("no_ipv6");
+    for (library, serves_ipv6) in [("", has_ipv6), (text(&no_ipv6), false)] {
+        let (root, port) = (tempfile::tempdir().unwrap(), free_port());
+        let mut command = Command::new(built().join("kvd"));
+        command.env("LD_PRELOAD", library).arg(root.path());
+        command.args(["--log-level=error", &format!("--addr=[::]:{port}")]);
+        command.arg(format!("--raft-addr=127.0.0.1:{}", free_port()));
+        let node = Process::serving(&mut command, &format!("127.0.0.1:{port}"));
+        let info = shown(&node.client().call(&["CLIENT", "INFO"]));
+        assert!(info.contains(" addr=127.0.0.1:"), "{info}");
+        assert_eq!(
+            Client::connect(&format!("[::1]:{port}")).is_ok(),
+            serves_ipv6
+        );
+    }
 }
 
 #[test]

@@ -65,7 +65,7 @@ spec:
           args:
             - --name=$(POD)
             - --announce-{{ if $tls.secret }}tls-{{ end }}addr=$(POD).{{ $domain }}:6379
-            - --raft-addr=0.0.0.0:19000
+            - --raft-addr=[::]:19000
             {{- range $member := until (int $.Values.members) }}
             - --initial-members={{ $name }}-{{ $member }}={{ $name }}-{{ $member }}.{{ $domain }}:19000
             {{- end }}
@@ -90,16 +90,16 @@ spec:
                 fieldRef: { fieldPath: metadata.name }
             - { name: KVD_DEFAULT_LOG_FORMAT, value: json }
             - { name: KVD_REQUIREPASS_FILE, value: /etc/kvd/auth/password }
-            - { name: KVD_HTTP_ADDR, value: "0.0.0.0:8379" }
+            - { name: KVD_HTTP_ADDR, value: "[::]:8379" }
             {{- if $tls.secret }}
             - { name: KVD_HTTP_TLS, value: "yes" }
             - { name: KVD_ADDR, value: "off" }
-            - { name: KVD_TLS_ADDR, value: "0.0.0.0:6379" }
+            - { name: KVD_TLS_ADDR, value: "[::]:6379" }
             - { name: KVD_TLS_CERT_FILE, value: /etc/kvd/tls/tls.crt }
             - { name: KVD_TLS_KEY_FILE, value: /etc/kvd/tls/tls.key }
             - { name: KVD_TLS_CA_CERT_FILE, value: /etc/kvd/tls/ca.crt }
             {{- else }}
-            - { name: KVD_ADDR, value: "0.0.0.0:6379" }
+            - { name: KVD_ADDR, value: "[::]:6379" }
             {{- end }}
             {{- if $archive.location }}
             - { name: KVD_ARCHIVE, value: {{ include "kvd.literal" $archive.location }} }
