@@ -42,7 +42,7 @@ metadata:
 spec:
   serviceName: kvd-peers
   replicas: 3
-  # No pod becomes ready alone. Updates still go one pod at a time.
+  # No pod becomes ready alone. An update then ignores lower pods that are down; see preStop.
   podManagementPolicy: Parallel
   selector:
     matchLabels:
@@ -55,8 +55,8 @@ spec:
       automountServiceAccountToken: false
       # The links' variables would start with KVD_, like kvd's settings.
       enableServiceLinks: false
-      # On SIGTERM a leader transfers leadership before it stops.
-      terminationGracePeriodSeconds: 60
+      # The time for preStop, and a minute in which a leader transfers leadership and stops.
+      terminationGracePeriodSeconds: 3660
       securityContext:
         runAsNonRoot: true
         runAsUser: 10001
@@ -77,7 +77,6 @@ spec:
             - --name=$(POD)
             - --addr=[::]:6379
             - --announce-addr=$(POD).kvd-peers.$(NAMESPACE).svc:6379
-            - --http-addr=[::]:8379
             - --raft-addr=[::]:19000
             - --initial-members=kvd-0=kvd-0.kvd-peers:19000
             - --initial-members=kvd-1=kvd-1.kvd-peers:19000
@@ -92,7 +91,9 @@ spec:
             - name: NAMESPACE
               valueFrom:
                 fieldRef: { fieldPath: metadata.namespace }
-            # As a variable, it also serves subcommands under `kubectl exec`.
+            # As variables, these also serve subcommands in the pod.
+            - name: KVD_HTTP_ADDR
+              value: "[::]:8379"
             - name: KVD_REQUIREPASS_FILE
               value: /etc/kvd/password
             # Where `kvd import` spools, since the root is read-only.
@@ -105,15 +106,23 @@ spec:
             - { name: client, containerPort: 6379 }
             - { name: http, containerPort: 8379 }
             - { name: raft, containerPort: 19000 }
+          # A pod keeps running while the quorum needs it. Thanks to the pause, pods that are
+          # deleted together still see each other, and none waits.
+          lifecycle:
+            preStop:
+              exec:
+                command: [sh, -c, "timeout 3600 kvd health --wait-to-stop && sleep 5"]
           # After a crash, an engine may check its files first.
           startupProbe:
             httpGet: { path: /livez, port: http }
             periodSeconds: 2
             failureThreshold: 900
+            terminationGracePeriodSeconds: 60
           livenessProbe:
             httpGet: { path: /livez, port: http }
             timeoutSeconds: 5
             failureThreshold: 6
+            terminationGracePeriodSeconds: 60
           readinessProbe:
             httpGet: { path: /readyz, port: http }
             periodSeconds: 2

@@ -12,6 +12,8 @@ image:
 shards: 1
 # In each shard.
 members: 3
+# How long a deleted pod keeps running while its shard's quorum needs it.
+stopWaitSeconds: 3600
 
 # With several shards, a Job adds the new ones after each install, upgrade and rollback.
 rebalance:

@@ -319,8 +319,8 @@ settings! {
             Live;
     }
     "Monitoring" {
-        /// Address to serve the status page, /metrics, /livez, /readyz and /v1/status on. Unless
-        /// it is a loopback address, all but the two probes need a password
+        /// Address to serve the status page, /metrics, /livez, /readyz, /stopz and /v1/status on.
+        /// Unless it is a loopback address, all but the three probes need a password
         http_addr: Option<String> = None, OffAt("", ADDRESS), Defaults("off");
         /// Serve --http-addr over HTTPS, with the certificate of --tls-cert-file
         http_tls: bool = false, Bool, Switch;

@@ -49,6 +49,11 @@ impl Routes {
         match request.uri.path() {
             "/livez" => probe(self.node.check_live()),
             "/readyz" => probe(self.node.check_ready().await),
+            "/stopz" if self.node.cluster_status().await.needs_this_node() => text(
+                StatusCode::SERVICE_UNAVAILABLE,
+                "the quorum needs this node",
+            ),
+            "/stopz" => text(StatusCode::OK, "ok"),
             _ if !self.admits(request, client).await => {
                 let reason = "give the name and password of a user who may run INFO";
                 let refusal = text(StatusCode::UNAUTHORIZED, reason);
@@ -67,7 +72,7 @@ impl Routes {
                 Some((_, kind, file)) => content(kind, (*file).to_owned()),
                 None => text(
                     StatusCode::NOT_FOUND,
-                    "try /, /metrics, /livez, /readyz or /v1/status",
+                    "try /, /metrics, /livez, /readyz, /stopz or /v1/status",
                 ),
             },
         }
@@ -92,7 +97,7 @@ fn probe(checked: Result<(), &str>) -> Response {
 /// The response to a probe while the node starts. Other requests wait.
 pub(super) fn while_starting(request: &Parts) -> Option<Response> {
     match request.uri.path() {
-        "/livez" => Some(text(StatusCode::OK, "ok")),
+        "/livez" | "/stopz" => Some(text(StatusCode::OK, "ok")),
         "/readyz" => Some(text(
             StatusCode::SERVICE_UNAVAILABLE,
             "the node is starting",

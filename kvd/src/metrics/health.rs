@@ -1,7 +1,7 @@
 //! The verdict on a cluster: what makes it degraded, in words.
 
 use super::shards::ShardsStatus;
-use super::status::{Health, Member, Role};
+use super::status::{ClusterStatus, Health, Member, Role};
 
 /// A member that is more entries behind than this makes the cluster degraded.
 const HEALTHY_LAG_MAX: u64 = 5000;
@@ -59,6 +59,19 @@ impl Health {
                 format!("Degraded: {}.", problems.join("; ")),
             ),
         }
+    }
+}
+
+impl ClusterStatus {
+    /// Whether a stop of this node would end the quorum, until another voter has recovered. One or
+    /// two voters can never spare one, so they have nothing to wait for.
+    pub(crate) fn needs_this_node(&self) -> bool {
+        let (reached, all, needed) = count_voters(&self.members);
+        let voters = self.members.iter().filter(|it| it.role != Role::Learner);
+        let others: Vec<_> = voters.filter(|voter| voter.name != self.node).collect();
+        let healthy = others.iter().filter(|it| it.problem().is_none()).count();
+        let is_voter = others.len() < all;
+        is_voter && all > needed && reached >= needed && healthy < needed
     }
 }
 

@@ -4,6 +4,7 @@ mod chart;
 mod pods;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::io::{BufRead as _, BufReader};
 
 use kvd::metrics::shards::ShardsStatus;
 use kvd::resp::Reply;
@@ -195,6 +196,41 @@ fn one_shard_archives_to_a_claim_and_can_be_upgraded_while_it_is_down() {
     });
     namespace.deploy(&smaller).unwrap();
     namespace.await_probes();
+}
+
+fn await_three_voters(namespace: &Namespace) {
+    namespace.await_probes();
+    until("all three vote", || {
+        let status = namespace.exec("kvd-shard0-2", &["status"]);
+        status.matches("follower").count() == 2
+    });
+}
+
+#[test]
+fn an_update_waits_while_a_lower_pod_is_down() {
+    let (_shared, mut namespace) = (shared(), Namespace::new());
+    namespace.create_secret("kvd", &[CLUSTER_SECRET, ("password", "x")]);
+    // As with the values of an earlier chart.
+    let release = Release::new(&json!({ "stopWaitSeconds": null }));
+    let set = &release.all("StatefulSet").next().unwrap()["spec"];
+    assert_eq!(set["podManagementPolicy"], "Parallel", "it is immutable");
+    assert_eq!(
+        set["template"]["spec"]["terminationGracePeriodSeconds"],
+        3660
+    );
+    namespace.deploy(&release).unwrap();
+    await_three_voters(&namespace);
+    namespace.crash("kvd-shard0-0");
+    let mut hook = namespace.pre_stop("kvd-shard0-2");
+    let mut lines = BufReader::new(hook.stdout.take().unwrap()).lines();
+    assert_eq!(
+        lines.next().unwrap().unwrap(),
+        "waiting: the quorum needs this node"
+    );
+    assert_eq!(hook.try_wait().unwrap(), None);
+    namespace.deploy(&release).unwrap();
+    until("the hook ends", || hook.try_wait().unwrap().is_some());
+    assert!(hook.wait().unwrap().success());
 }
 
 #[test]

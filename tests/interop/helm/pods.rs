@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::net::TcpStream;
 use std::path::PathBuf;
-use std::process::{Child, Command};
+use std::process::{Child, Command, Stdio};
 
 use kvd_tests::tls::{authority, client_config};
 use kvd_tests::{built, free_port, http, text, until};
@@ -132,6 +132,22 @@ impl Namespace {
 
     pub(super) fn pids(&self) -> Vec<u32> {
         self.pods.values().map(|pod| pod.process.id()).collect()
+    }
+
+    /// Kills a pod. The next deployment starts it again.
+    pub(super) fn crash(&mut self, pod: &str) {
+        self.pods.remove(pod);
+    }
+
+    /// Starts the hook that must end before a pod is stopped.
+    pub(super) fn pre_stop(&self, pod: &str) -> Child {
+        let mut spec = self.pods[pod].spec.clone();
+        let container = &mut spec["containers"][0];
+        container["command"] = container["lifecycle"]["preStop"]["exec"]["command"].clone();
+        container["args"] = Value::Null;
+        assert!(container["command"].is_array(), "{pod} has no preStop");
+        let mut hook = self.command(pod, &spec, None);
+        hook.stdout(Stdio::piped()).spawn().unwrap()
     }
 
     pub(super) fn delete_pods(&mut self) {

@@ -189,7 +189,7 @@ fn the_health_check_of_compose_needs_a_quorum_but_no_user() {
 #[test]
 fn the_host_that_pods_bind_serves_each_ip_version_that_the_kernel_has() {
     let (_shared, manifest) = (shared(), deploy("kubernetes/kvd.yaml"));
-    for flag in ["- --addr=", "- --http-addr=", "- --raft-addr="] {
+    for flag in ["- --addr=", "value: \"", "- --raft-addr="] {
         assert!(values(&manifest, flag).next().unwrap().starts_with("[::]:"));
     }
     let has_ipv6 = std::net::UdpSocket::bind("[::1]:0").is_ok();
@@ -220,7 +220,7 @@ fn every_pod_has_a_memory_limit() {
 }
 
 #[test]
-fn the_pods_form_a_cluster_and_can_spool_an_import() {
+fn the_pods_form_a_cluster_spool_an_import_and_keep_their_quorum() {
     let (_shared, mut host, manifest) = (shared(), Host::new(), deploy("kubernetes/kvd.yaml"));
     let lines: Vec<_> = manifest.lines().map(str::trim).collect();
     for pair in lines.windows(2) {
@@ -228,7 +228,8 @@ fn the_pods_form_a_cluster_and_can_spool_an_import() {
             pair[0].strip_prefix("- name: "),
             pair[1].strip_prefix("value: "),
         ) {
-            host.variables.push((name.to_owned(), value.to_owned()));
+            host.variables
+                .push((name.to_owned(), value.trim_matches('"').to_owned()));
         }
     }
     let (_, spool) = host
@@ -244,11 +245,27 @@ fn the_pods_form_a_cluster_and_can_spool_an_import() {
     );
     let args = lines.iter().skip_while(|line| **line != "args:").skip(1);
     let args: Vec<_> = args.map_while(|line| line.strip_prefix("- ")).collect();
-    let _pods = [0, 1, 2].map(|n| host.run(n, &args));
+    let mut pods = Vec::from([0, 1, 2].map(|n| host.run(n, &args)));
     for probe in values(&manifest, "httpGet: { path: ") {
         let path = probe.split(',').next().unwrap();
         until(path, || http::get(host.ports[1], path).status == 200);
     }
     host.done(0, &["export", "/var/tmp/dump.rdb"]);
     host.done(0, &["import", "/var/tmp/dump.rdb"]);
+
+    let hook = list(values(&manifest, "command: ").next().unwrap())[2].split(' ');
+    let hook = hook.skip_while(|word| *word != "kvd");
+    let hook: Vec<_> = hook.take_while(|word| *word != "&&").collect();
+    until("all three vote", || {
+        let status = host.exec(0, &["status"]).stdout;
+        String::from_utf8_lossy(&status).matches("follower").count() == 2
+    });
+    host.done(0, &hook);
+    pods.pop();
+    until("the first is needed", || {
+        http::get(host.ports[1], "/stopz").status == 503
+    });
+    // Without a quorum there is nothing to keep.
+    pods.pop();
+    host.done(0, &hook);
 }

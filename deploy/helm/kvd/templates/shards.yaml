@@ -3,6 +3,8 @@
 {{- $auth := .Values.auth }}
 {{- $tls := .Values.tls }}
 {{- $archive := .Values.archive }}
+{{- /* `--reuse-values` leaves out the defaults that an earlier chart did not have. */}}
+{{- $stopWait := .Values.stopWaitSeconds | default 3600 | int }}
 {{- $scheme := ternary "HTTP" "HTTPS" (empty $tls.secret) }}
 {{- range $number := until (int .Values.shards) }}
 {{- $name := printf "%s-shard%d" (include "kvd.name" $) $number }}
@@ -31,7 +33,7 @@ metadata:
 spec:
   serviceName: {{ include "kvd.name" $ }}-peers
   replicas: {{ int $.Values.members }}
-  # No pod becomes ready alone. Updates still go one pod at a time.
+  # No pod becomes ready alone. An update then ignores lower pods that are down; see preStop.
   podManagementPolicy: Parallel
   selector:
     matchLabels:
@@ -45,8 +47,8 @@ spec:
       {{- end }}
     spec:
       {{- include "kvd.pod" $ | nindent 6 }}
-      # On SIGTERM a leader transfers leadership before it stops.
-      terminationGracePeriodSeconds: 60
+      # The time for preStop, and a minute in which a leader transfers leadership and stops.
+      terminationGracePeriodSeconds: {{ add $stopWait 60 }}
       affinity:
         podAntiAffinity:
           {{- $term := dict "topologyKey" $.Values.antiAffinity.topologyKey "labelSelector" (dict "matchLabels" (fromYaml $labels)) }}
@@ -119,15 +121,23 @@ spec:
             - { name: client, containerPort: 6379 }
             - { name: http, containerPort: 8379 }
             - { name: raft, containerPort: 19000 }
+          # A pod keeps running while the quorum needs it. Thanks to the pause, pods that are
+          # deleted together still see each other, and none waits.
+          lifecycle:
+            preStop:
+              exec:
+                command: [sh, -c, "timeout {{ $stopWait }} kvd health --wait-to-stop && sleep 5"]
           # After a crash, an engine may check its files first.
           startupProbe:
             httpGet: { path: /livez, port: http, scheme: {{ $scheme }} }
             periodSeconds: 2
             failureThreshold: 900
+            terminationGracePeriodSeconds: 60
           livenessProbe:
             httpGet: { path: /livez, port: http, scheme: {{ $scheme }} }
             timeoutSeconds: 5
             failureThreshold: 6
+            terminationGracePeriodSeconds: 60
           readinessProbe:
             httpGet: { path: /readyz, port: http, scheme: {{ $scheme }} }
             periodSeconds: 2

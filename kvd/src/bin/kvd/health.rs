@@ -1,4 +1,4 @@
-//! `kvd health`: a node's readiness probe, for containers without an HTTP client. It needs no login.
+//! `kvd health`: a node's probes, for containers without an HTTP client. It needs no login.
 
 use std::io::{self, Read as _, Write as _};
 use std::path::PathBuf;
@@ -13,6 +13,11 @@ use crate::output::{printable, say};
 /// Longer than a node takes to find that it has no quorum.
 const TIMEOUT: Duration = Duration::from_secs(5);
 
+const ASK_AGAIN_AFTER: Duration = Duration::from_millis(500);
+
+/// A node that misses this many answers in a row does nothing for the quorum either.
+const MISSED_ANSWERS_MAX: u32 = 3;
+
 const RESPONSE_BYTES_MAX: u64 = 16 << 10;
 
 #[derive(Debug, clap::Args)]
@@ -23,6 +28,9 @@ pub(crate) struct HealthFlags {
     /// The node's TOML file or redis.conf, for its HTTP address and TLS [env: KVD_CONFIG]
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
+    /// Wait until the cluster can keep its quorum without this node
+    #[arg(long)]
+    wait_to_stop: bool,
 }
 
 pub(crate) fn run(flags: &HealthFlags) -> Result<(), Failed> {
@@ -49,23 +57,56 @@ pub(crate) fn run(flags: &HealthFlags) -> Result<(), Failed> {
     // Docker takes 1 for unhealthy, and reserves other codes.
     let unhealthy =
         |reason: &str| Failed::new(exit::NO_QUORUM, printable(&format!("{addr}: {reason}")));
-    let response = ask(&endpoint).map_err(|error| unhealthy(&error.to_string()))?;
-    let body = response.split_once("\r\n\r\n").map(|(_, body)| body.trim());
-    match (response.split(' ').nth(1), body) {
-        (Some("200"), Some(_)) => {
-            say!("ready");
-            Ok(())
+    if flags.wait_to_stop {
+        wait_to_stop(&endpoint).map_err(|error| unhealthy(&error.to_string()))?;
+        say!("the node can stop");
+        return Ok(());
+    }
+    let refusal = probe(&endpoint, "/readyz").map_err(|error| unhealthy(&error.to_string()))?;
+    if let Some(reason) = refusal {
+        return Err(unhealthy(&reason));
+    }
+    say!("ready");
+    Ok(())
+}
+
+fn wait_to_stop(endpoint: &Endpoint) -> io::Result<()> {
+    let (mut missed, mut has_reported) = (0, false);
+    loop {
+        match probe(endpoint, "/stopz") {
+            Ok(None) => return Ok(()),
+            Ok(Some(reason)) => {
+                missed = 0;
+                if !std::mem::replace(&mut has_reported, true) {
+                    say!("waiting: {}", printable(&reason));
+                }
+            }
+            Err(error) if missed + 1 == MISSED_ANSWERS_MAX => return Err(error),
+            Err(_) => missed += 1,
         }
-        (Some("503"), Some(reason)) => Err(unhealthy(reason)),
-        _ => Err(unhealthy("this is not a node's HTTP port")),
+        #[expect(clippy::disallowed_methods, reason = "polls another process")]
+        std::thread::sleep(ASK_AGAIN_AFTER);
     }
 }
 
-fn ask(endpoint: &Endpoint) -> io::Result<String> {
+/// Why the probe fails; `None` if it passes.
+fn probe(endpoint: &Endpoint, path: &str) -> io::Result<Option<String>> {
+    let response = ask(endpoint, path)?;
+    let body = response.split_once("\r\n\r\n").map(|(_, body)| body.trim());
+    match (response.split(' ').nth(1), body) {
+        (Some("200"), Some(_)) => Ok(None),
+        (Some("503"), Some(reason)) => Ok(Some(reason.to_owned())),
+        _ => Err(io::Error::other(format!(
+            "this is not a node's HTTP port, or it has no {path}"
+        ))),
+    }
+}
+
+fn ask(endpoint: &Endpoint, path: &str) -> io::Result<String> {
     let mut stream = endpoint.connect(TIMEOUT)?.into_stream();
     write!(
         stream,
-        "GET /readyz HTTP/1.1\r\nHost: {endpoint}\r\nConnection: close\r\n\r\n"
+        "GET {path} HTTP/1.1\r\nHost: {endpoint}\r\nConnection: close\r\n\r\n"
     )?;
     stream.flush()?;
     let mut response = Vec::new();
