@@ -82,6 +82,7 @@ spec:
             - --initial-members=kvd-1=kvd-1.kvd-peers:19000
             - --initial-members=kvd-2=kvd-2.kvd-peers:19000
             - --cluster-secret-file=/etc/kvd/cluster-secret
+            - --old-cluster-secret-file=/etc/kvd/old-cluster-secret
             - --log-format=json
             - /data/node
           env:

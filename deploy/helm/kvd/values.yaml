@@ -27,6 +27,9 @@ rebalance:
 auth:
   # The Secret with the keys cluster-secret and password. By default it is named like the Service.
   secret: ""
+  # The keys of that Secret that hold the cluster secret and, during a rotation, the old one.
+  clusterSecretKey: cluster-secret
+  oldClusterSecretKey: ""
   # The key of that Secret that holds an ACL file with the first users.
   aclFileKey: ""
   # The login of the Jobs: a user, and the key of that Secret that holds its password.

@@ -234,6 +234,26 @@ fn an_update_waits_while_a_lower_pod_is_down() {
 }
 
 #[test]
+fn two_upgrades_rotate_the_cluster_secret() {
+    let (_shared, mut namespace) = (shared(), Namespace::new());
+    let keys = [
+        CLUSTER_SECRET,
+        ("next", "fedcba9876543210"),
+        ("password", "x"),
+    ];
+    namespace.create_secret("kvd", &keys);
+    let release = |current: Option<&str>, old: Option<&str>| {
+        let auth = json!({ "clusterSecretKey": current, "oldClusterSecretKey": old });
+        Release::new(&json!({ "auth": auth }))
+    };
+    namespace.deploy(&release(None, None)).unwrap();
+    await_three_voters(&namespace);
+    namespace.roll(&release(Some("next"), Some(CLUSTER_SECRET.0)));
+    namespace.create_secret("kvd", &keys[1..]);
+    namespace.roll(&release(Some("next"), Some("")));
+}
+
+#[test]
 fn every_shard_is_limited_protected_and_spread() {
     let _shared = shared();
     let values = json!({ "shards": 2, "antiAffinity": { "required": true } });

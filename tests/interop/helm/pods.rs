@@ -113,10 +113,24 @@ impl Namespace {
             .retain(|name, pod| wanted.get(name) == Some(&pod.spec));
         wanted.retain(|name, _| !self.pods.contains_key(name));
         for (name, spec) in wanted {
-            let log = File::create(self.root.path().join(format!("{name}.log"))).unwrap();
-            let process = self.command(&name, &spec, None).stderr(log).spawn();
-            let (ip, process) = (self.ips[&name].clone(), process.unwrap());
-            self.pods.insert(name, Pod { ip, spec, process });
+            self.start(name, spec);
+        }
+    }
+
+    fn start(&mut self, name: String, spec: Value) {
+        let log = File::create(self.root.path().join(format!("{name}.log"))).unwrap();
+        let process = self.command(&name, &spec, None).stderr(log).spawn();
+        let (ip, process) = (self.ips[&name].clone(), process.unwrap());
+        self.pods.insert(name, Pod { ip, spec, process });
+    }
+
+    /// Replaces the pods from the last to the first. All must be ready before the next one goes.
+    pub(super) fn roll(&mut self, release: &Release) {
+        for name in self.ips.clone().into_keys().rev() {
+            let set = release.named("StatefulSet", name.rsplit_once('-').unwrap().0);
+            self.crash(&name);
+            self.start(name, set.unwrap()["spec"]["template"]["spec"].clone());
+            self.await_probes();
         }
     }
 

@@ -22,7 +22,7 @@
 {{- end }}
 {{- end }}
 
-{{- $own := "^(name|dir|directory|config|bind|(tls-)?port|(announce-)?(tls-|raft-|http-)?addr|initial-members|join|(no|force)-bootstrap|cluster-secret-file|requirepass(-file)?|aclfile|archive|http-tls|tls-(raft|cluster|auth-clients|(ca-)?cert-file|key-file))$" }}
+{{- $own := "^(name|dir|directory|config|bind|(tls-)?port|(announce-)?(tls-|raft-|http-)?addr|initial-members|join|(no|force)-bootstrap|(old-)?cluster-secret-file|requirepass(-file)?|aclfile|archive|http-tls|tls-(raft|cluster|auth-clients|(ca-)?cert-file|key-file))$" }}
 {{- range $setting, $_ := .Values.settings }}
 {{- if regexMatch $own $setting }}
 {{- fail (printf "settings.%s conflicts with what the chart sets" $setting) }}

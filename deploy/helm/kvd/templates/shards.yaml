@@ -5,6 +5,7 @@
 {{- $archive := .Values.archive }}
 {{- /* `--reuse-values` leaves out the defaults that an earlier chart did not have. */}}
 {{- $stopWait := .Values.stopWaitSeconds | default 3600 | int }}
+{{- $secretKey := $auth.clusterSecretKey | default "cluster-secret" }}
 {{- $scheme := ternary "HTTP" "HTTPS" (empty $tls.secret) }}
 {{- range $number := until (int .Values.shards) }}
 {{- $name := printf "%s-shard%d" (include "kvd.name" $) $number }}
@@ -71,7 +72,10 @@ spec:
             {{- range $member := until (int $.Values.members) }}
             - --initial-members={{ $name }}-{{ $member }}={{ $name }}-{{ $member }}.{{ $domain }}:19000
             {{- end }}
-            - --cluster-secret-file=/etc/kvd/auth/cluster-secret
+            - --cluster-secret-file=/etc/kvd/auth/{{ $secretKey }}
+            {{- with $auth.oldClusterSecretKey }}
+            - --old-cluster-secret-file=/etc/kvd/auth/{{ . }}
+            {{- end }}
             {{- with $auth.aclFileKey }}
             - --aclfile=/etc/kvd/auth/{{ . }}
             {{- end }}
@@ -156,7 +160,7 @@ spec:
       volumes:
         - name: spool
           emptyDir: {}
-        {{- $keys := list "cluster-secret" "password" $auth.aclFileKey $auth.jobPasswordKey }}
+        {{- $keys := list $secretKey $auth.oldClusterSecretKey "password" $auth.aclFileKey $auth.jobPasswordKey }}
         {{- include "kvd.secretVolume" (dict "name" "auth" "secret" (include "kvd.authSecret" $) "keys" $keys) | nindent 8 }}
         {{- with $tls.secret }}
         {{- include "kvd.secretVolume" (dict "name" "tls" "secret" (quote .) "keys" (list "ca.crt" "tls.crt" "tls.key")) | nindent 8 }}
