@@ -8,7 +8,7 @@ use kvd_core::level::Redis;
 
 use super::policy::{ENTRY_BYTES, LogFormat};
 use super::setting::Attribute::{
-    Defaults, Live, Positional, Saturating, Secret, ShorthandFor, Switch,
+    Defaults, Lenient, Live, Positional, Saturating, Secret, ShorthandFor, Switch,
 };
 use super::setting::Setting;
 use super::syntax::{
@@ -193,7 +193,7 @@ settings! {
         election_timeout: Duration = ELECTION_TIMEOUT, Time(MILLISECOND, 2..=3_600_000);
         /// With 0, this voter hands leadership to a healthy voter whose priority is not 0. All other
         /// values are alike
-        replica_priority: u64 = 100, PRIORITY, Live;
+        replica_priority: u64 = 100, PRIORITY, Lenient, Live;
         /// How long commands wait for a leader before they fail
         hold: Duration = Duration::from_secs(5), Time(MILLISECOND, 0..=I64_MAX);
         /// Keep the cluster's feature level from rising above this, so that an upgrade can be
@@ -437,7 +437,7 @@ fn shorthands() -> [Setting; 8] {
             section: SECTION,
             help: "Older name of --replica-priority",
             form: Form::Integer,
-            attributes: &[ShorthandFor("replica-priority"), Live],
+            attributes: &[ShorthandFor("replica-priority"), Lenient, Live],
             get: |values| values.replica_priority.to_string(),
             set: |values, items| {
                 values.replica_priority = PRIORITY.parse_items(items)?;

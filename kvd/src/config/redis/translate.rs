@@ -21,9 +21,6 @@ const RAFT_PORT_OFFSET: u16 = 10_000;
 /// The most refusals that one message lists.
 const REFUSALS_MAX: usize = 5;
 
-/// Release 0.3.0 started with any value of these parameters, so an invalid one is only a warning.
-const LENIENT: [&str; 3] = ["hz", "replica-priority", "slave-priority"];
-
 /// What a list of directives amounts to. As in Redis, the last one of a name counts.
 #[derive(Default)]
 pub(in crate::config) struct Translation {
@@ -213,7 +210,8 @@ impl Translation {
                 },
                 _ => match inert.accept(name, &directive.args.join(" ".as_ref()).to_string_lossy())
                 {
-                    Err(why) if LENIENT.contains(&&**name) => {
+                    // Release 0.3.0 started with any value.
+                    Err(why) if name == "hz" => {
                         let place = origin.trim_start_matches("--");
                         warnings.push(format!("{place}ignoring {name}: {why}"));
                         None
