@@ -31,9 +31,10 @@ enum Fault {
     HungDisks,
     HungEngine,
     SlowEngines,
+    HungLeaderWithCutLinks,
 }
 
-const FAULTS: [Fault; 9] = [
+const FAULTS: [Fault; 10] = [
     Fault::HungLeader,
     Fault::DeadLeaderAmongSlowDisks,
     Fault::SlowLeader,
@@ -43,6 +44,7 @@ const FAULTS: [Fault; 9] = [
     Fault::HungDisks,
     Fault::HungEngine,
     Fault::SlowEngines,
+    Fault::HungLeaderWithCutLinks,
 ];
 
 struct Trial {
@@ -117,6 +119,20 @@ impl Trial {
                 self.world.crash(leader).await;
                 // An election and a write take up to eight syncs, and a split vote adds some.
                 (PAUSE_MAX + 12 * slow, 15, 1)
+            }
+            Fault::HungLeaderWithCutLinks => {
+                // Followers connect to each other when they greet.
+                sleep(Duration::from_secs(2)).await;
+                // The leader keeps a majority only with itself.
+                for n in (1..self.voters)
+                    .step_by(2)
+                    .map(|n| (leader + n) % self.voters)
+                {
+                    self.world.wires.cut(leader, n);
+                    self.world.wires.cut(n, leader);
+                }
+                self.world.delay_syncs(leader, HANG);
+                (PAUSE_MAX, 2, 1)
             }
             Fault::SlowLeader => {
                 self.world.delay_syncs(leader, Duration::from_millis(500));

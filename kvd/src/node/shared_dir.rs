@@ -3,6 +3,9 @@
 
 use std::ops::{Deref, DerefMut};
 use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::Duration;
+
+use tokio::time::timeout;
 
 use crate::data_dir::incarnation::{Incarnation, Incarnations};
 use crate::data_dir::{DataDir, Identity};
@@ -46,21 +49,31 @@ impl SharedDir {
         self.0.stored.lock().expect("no panic while held").clone()
     }
 
-    /// [`DataDir::note_peer`] on a worker. A start that is known needs no disk.
+    /// [`DataDir::note_peer`] on a worker. If the disk takes longer than `patience`, a later
+    /// handshake may have to store the start: a hung leader must reach its peers to hand over.
     pub(super) async fn note_peer(
         &self,
         workers: &dyn Workers,
         node: NodeId,
         starts: &Incarnations,
+        patience: Duration,
     ) -> Result<Result<(), Incarnation>, String> {
-        let is_known = || self.identity().last_seen(node) == starts.latest();
-        if is_known() {
-            return Ok(Ok(()));
+        match self.identity().last_seen(node) {
+            seen if seen == starts.latest() => Ok(Ok(())),
+            Some(seen) if starts.latest().is_some() && starts.lack(seen) => Ok(Err(seen)),
+            _ => timeout(patience, self.store_peer(workers, node, starts))
+                .await
+                .unwrap_or(Ok(Ok(()))),
         }
+    }
+
+    async fn store_peer(
+        &self,
+        workers: &dyn Workers,
+        node: NodeId,
+        starts: &Incarnations,
+    ) -> Result<Result<(), Incarnation>, String> {
         let noting = self.0.noting.clone().lock_owned().await;
-        if is_known() {
-            return Ok(Ok(()));
-        }
         let (dir, starts) = (self.clone(), starts.clone());
         let noted = env::blocking(workers, move || {
             let _noting = noting;

@@ -171,6 +171,24 @@ fn a_hung_vote_delays_an_election_only_while_that_voter_is_needed() {
     assert_equal_replicas(&nodes);
 }
 
+#[test]
+fn a_hung_leader_stays_until_a_restarted_member_completes_the_majority() {
+    let _shared = shared();
+    let temp = tempfile::tempdir().unwrap();
+    let (mut nodes, _) = members(temp.path(), &[]);
+    let down = (leader(&nodes) + 1) % 3;
+    nodes[down].kill();
+    let first = leader(&nodes);
+    hang(&nodes[first], "sync", "");
+    until("the hang has lasted", || {
+        assert_eq!(nodes[first].info_number("raft_sidelined"), 0);
+        let seconds = nodes[first].info("raft_disk_hang_seconds").unwrap();
+        seconds.parse::<f64>().unwrap() >= 4.0
+    });
+    nodes[down].start();
+    succeed(&nodes[down], &["SET", "key", "1"]);
+}
+
 /// Such a read blocks the Raft thread.
 #[test]
 fn a_leader_that_cannot_read_old_entries_for_a_follower_is_replaced() {

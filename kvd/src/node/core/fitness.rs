@@ -12,8 +12,8 @@ use crate::config::Values;
 use crate::env::Watched as _;
 use crate::metrics::health::is_slower;
 use crate::node::peer::status::status_through;
-use crate::raft::NodeId;
 use crate::raft::transport::RequestClient;
+use crate::raft::{Member, NodeId};
 
 /// What the operator says about this node's leading.
 #[derive(Default)]
@@ -54,6 +54,8 @@ pub(in crate::node) struct Fitness {
     /// Its `replica-priority` is 0.
     pub(in crate::node) declines: bool,
     pub(in crate::node) applied: Option<u64>,
+    /// It is connected to a majority of voters that have reported no hang.
+    pub(in crate::node) has_majority: bool,
     /// The term that it leads.
     pub(in crate::node) leads: Option<u64>,
 }
@@ -96,6 +98,11 @@ impl Core {
                 || self.willingness.is_stopping.load(Relaxed),
             declines: self.willingness.declines.load(Relaxed),
             applied: Some(self.machine.progress().current().index),
+            has_majority: self.is_majority(|id| {
+                let link = |member: Member| self.peers.connected_for(id, &member.raft_addr);
+                id == self.id
+                    || self.vitals.hang_of(id).is_none() && self.member(id).and_then(link).is_some()
+            }),
             leads: match self.leadership() {
                 Leadership::Mine { term } if self.has_leader() => Some(term),
                 _ => None,

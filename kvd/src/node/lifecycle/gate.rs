@@ -16,6 +16,9 @@ use crate::raft::{NodeId, transport};
 /// How long the size of a refused snapshot serves as the estimate for the next.
 const LACKING_TIME: Duration = Duration::from_secs(60);
 
+/// How long a handshake waits for this node's disk.
+const NOTE_TIME: Duration = Duration::from_secs(1);
+
 /// The node's side of the handshake.
 pub(in crate::node) struct PeerGate {
     lifecycle: Arc<Lifecycle>,
@@ -175,7 +178,12 @@ impl PeerGate {
         if peer.cluster != dir.identity().cluster {
             return Ok(());
         }
-        match dir.note_peer(workers, peer.node, &peer.incarnations).await {
+        let hang = self.lifecycle.core().and_then(|core| core.vitals.hang());
+        let patience = hang.map_or(NOTE_TIME, |_| Duration::ZERO);
+        match dir
+            .note_peer(workers, peer.node, &peer.incarnations, patience)
+            .await
+        {
             Ok(Ok(())) => Ok(()),
             Ok(Err(seen)) => Err(Refusal::new(
                 RefusalCode::Incarnation,

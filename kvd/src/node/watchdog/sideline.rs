@@ -23,6 +23,9 @@ use crate::raft::transport::RequestClient;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
+/// By then the others know of this hang, and of those that began with it.
+const REPORTED_AFTER: Duration = Duration::from_millis(1500);
+
 pub(super) struct Sideliner<'a> {
     pub(super) core: &'a Core,
     pub(super) peers: &'a RequestClient,
@@ -49,6 +52,7 @@ impl Sideliner<'_> {
 
     async fn during_hang(&mut self, answers: &mut BTreeMap<NodeId, (Fitness, Instant)>) {
         let core = self.core;
+        let began = Instant::now();
         while let Some((wait, lasted)) = self.hang.current() {
             let survey = core.survey(self.peers, deadline(core)).await;
             // One lost answer does not bring the member back.
@@ -59,8 +63,14 @@ impl Sideliner<'_> {
                     is_slower(lasted.as_millis() as u64, wait.ms_in(&other.waits))
                 })
             };
-            if wait.blocks() && core.is_majority(does_better) {
-                self.sideline(&survey, does_better).await;
+            let recent: Survey = answers.iter().map(|(id, (it, _))| (*id, *it)).collect();
+            // The majority may have members that this node cannot reach.
+            let is_vouched = began.elapsed() >= REPORTED_AFTER
+                && recent
+                    .iter()
+                    .any(|(id, it)| it.has_majority && does_better(*id));
+            if wait.blocks() && (core.is_majority(does_better) || is_vouched) {
+                self.sideline(&recent, does_better).await;
             } else {
                 core.set_sidelined(None);
             }
