@@ -190,7 +190,9 @@ impl Engine for PluginEngine {
     }
 
     fn close(&self) -> Result<()> {
-        self.calls.during("close", || self.engine.close())
+        let close = || self.engine.close();
+        self.costs
+            .count(Call::Sync, || self.calls.during("close", close))
     }
 
     fn origin(&self) -> Option<Origin> {

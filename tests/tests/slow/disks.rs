@@ -267,6 +267,21 @@ fn a_hung_checkpoint_stops_only_the_members_that_have_it() {
 }
 
 #[test]
+fn a_leader_whose_compaction_hangs_is_replaced() {
+    let _shared = shared();
+    let temp = tempfile::tempdir().unwrap();
+    let (nodes, _) = members(temp.path(), &["--maxmemory", "1mb"]);
+    let first = leader(&nodes);
+    hang(&nodes[first], "write", "groups/0/engine/gen-2");
+    let mut operator = nodes[first].client();
+    operator.send(&["COMPACT"]).unwrap();
+    nodes[first].await_log("compaction started");
+    let other = &nodes[(first + 1) % 3];
+    load(other, || leader(&nodes) != first);
+    succeed(other, &["SET", "key", "1"]);
+}
+
+#[test]
 fn hung_snapshot_files_delay_only_the_member_that_needs_one() {
     let _shared = shared();
     let temp = tempfile::tempdir().unwrap();

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
 use futures_util::future::join_all;
+use kvd_core::storage::Call;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
@@ -49,7 +50,7 @@ pub(in crate::node) struct Fitness {
     /// The usual time of a sync of its log.
     pub(in crate::node) sync_ms: Option<u64>,
     pub(in crate::node) waits: Waits,
-    /// Its disk hangs or is nearly full, or it is stopping.
+    /// Its disk hangs or is nearly full, its engine is being rewritten, or it is stopping.
     pub(in crate::node) is_impaired: bool,
     /// Its `replica-priority` is 0.
     pub(in crate::node) declines: bool,
@@ -89,12 +90,25 @@ struct StatusPart {
 }
 
 impl Core {
+    /// The calls inside the engine, each with a number that changes with its progress.
+    pub(in crate::node) fn engine_calls(&self) -> Vec<(Call, u64)> {
+        let costs = self.machine.store().engine().costs();
+        costs.map(|costs| costs.running()).unwrap_or_default()
+    }
+
+    /// Whether the engine compacts or installs a snapshot, which takes as long as the data is large.
+    pub(in crate::node) fn is_rewriting(&self) -> bool {
+        let is_rewrite = |(call, _): &(Call, u64)| matches!(call, Call::Replace | Call::Compact);
+        self.engine_calls().iter().any(is_rewrite)
+    }
+
     pub(in crate::node) fn fitness(&self) -> Fitness {
         Fitness {
             sync_ms: Some(self.log.activity().usual_flush_time().as_millis() as u64),
             waits: self.vitals.waits(),
             is_impaired: self.vitals.hang().is_some()
                 || self.disk.is_below()
+                || self.is_rewriting()
                 || self.willingness.is_stopping.load(Relaxed),
             declines: self.willingness.declines.load(Relaxed),
             applied: Some(self.machine.progress().current().index),

@@ -14,6 +14,7 @@ use tokio::time::timeout;
 use super::Lifecycle;
 use crate::data_dir::{Addresses, Identity, Stage};
 use crate::env::Watched as _;
+use crate::metrics::status::Hang;
 use crate::node::core::{Core, Leadership};
 use crate::node::error::StartError;
 use crate::node::membership::announce::Announcer;
@@ -56,16 +57,18 @@ impl Running {
             task.abort();
         }
         let core = &self.services.core;
+        // The last checkpoint may be a long one.
+        let is_overdue = |hang: &Hang| {
+            let is_past = |limit| Duration::from_millis(hang.ms) >= limit;
+            hang.has_blocked_for(STOP_PATIENCE)
+                || !hang.blocks && core.settings.disk_hang_timeout.is_some_and(is_past)
+        };
         let mut closed = std::pin::pin!(self.close());
         loop {
             if let Ok(result) = timeout(STOP_PATIENCE / 10, &mut closed).await {
                 return result;
             }
-            if let Some(hang) = core
-                .vitals
-                .hang()
-                .filter(|it| it.has_blocked_for(STOP_PATIENCE))
-            {
+            if let Some(hang) = core.vitals.hang().filter(is_overdue) {
                 let reason = format!("the disk hangs: {hang}");
                 (core.fatal)(crate::exit_code::IO, &reason);
                 return Err(io::Error::other(reason));

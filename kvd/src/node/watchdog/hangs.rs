@@ -21,9 +21,12 @@ const LIMIT_MIN: Duration = Duration::from_millis(1500);
 /// A flush of large entries gets the time that they take at this rate in addition.
 const FLUSH_BYTES_PER_MS: u64 = 16 << 10;
 
-/// For how long a member reports its longest write to the engine. Voters checkpoint in turn, so equal
-/// engines are not slow at the same moment.
-const WRITE_MEMORY: Duration = Duration::from_secs(60);
+/// The same for a rewrite of the engine's files.
+const REWRITE_BYTES_PER_MS: u64 = 1 << 10;
+
+/// A member reports its longest write to the engine in two periods, each of which ends at a checkpoint
+/// or after this time. Voters checkpoint in turn, so equal engines are not slow at the same moment.
+const WRITE_PERIOD_MAX: Duration = Duration::from_secs(30);
 
 /// What a member waits for, the most urgent first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -34,6 +37,7 @@ pub(super) enum Wait {
     /// The table is full, and applying has stopped until the engine takes its changes.
     Room,
     EngineWrite,
+    Rewrite,
     Directory,
 }
 
@@ -44,6 +48,7 @@ impl Wait {
             Wait::LogRead => "a read of the log",
             Wait::EngineRead => "a read of the engine",
             Wait::Room | Wait::EngineWrite => "a write or sync of the engine",
+            Wait::Rewrite => "a rewrite of the engine's files",
             Wait::Directory => "a look-up in the data directory",
         }
     }
@@ -59,7 +64,7 @@ impl Wait {
             Wait::EngineRead | Wait::Directory => 2,
             Wait::Room => 4,
             // One call may write a whole checkpoint.
-            Wait::EngineWrite => 20,
+            Wait::EngineWrite | Wait::Rewrite => 20,
         };
         multiple * (LIMIT_TIMEOUTS * election_timeout).max(LIMIT_MIN)
     }
@@ -69,7 +74,7 @@ impl Wait {
         match self {
             Wait::LogFlush | Wait::LogRead | Wait::Directory => waits.log_ms,
             Wait::EngineRead => waits.engine_read_ms,
-            Wait::Room | Wait::EngineWrite => waits.engine_write_ms,
+            Wait::Room | Wait::EngineWrite | Wait::Rewrite => waits.engine_write_ms,
         }
     }
 }
@@ -78,7 +83,10 @@ impl Wait {
 #[derive(Default)]
 pub(super) struct CallTimer {
     running: BTreeMap<(Wait, u64), Duration>,
-    longest_write: Option<(Duration, Instant)>,
+    /// In this period and the last.
+    longest_writes: [Duration; 2],
+    /// The durable index in this period, and its start.
+    period: Option<(Option<u64>, Instant)>,
 }
 
 impl CallTimer {
@@ -103,20 +111,46 @@ impl CallTimer {
             (call, before.map_or(Duration::ZERO, |time| *time + elapsed))
         });
         self.running = timed.collect();
-        let write = self
-            .longest(Wait::Room)
-            .max(self.longest(Wait::EngineWrite));
-        self.longest_write
-            .take_if(|(time, at)| *time <= write || at.elapsed() > WRITE_MEMORY);
-        self.longest_write.get_or_insert((write, Instant::now()));
+        self.remember_writes(core);
+        let limit = |wait: Wait| wait.limit(core.settings.election_timeout);
+        if core.vitals.sidelined().is_some() && log.last_flush_time() >= limit(Wait::LogFlush) {
+            // The member stays sidelined until one flush is quick.
+            return Some((
+                Wait::LogFlush,
+                self.longest(Wait::LogFlush).max(log.last_flush_time()),
+            ));
+        }
         self.running.keys().find_map(|&(wait, _)| {
-            let mut limit = wait.limit(core.settings.election_timeout);
-            if wait == Wait::LogFlush {
-                limit += Duration::from_millis(log.flushing.unwrap_or(0) / FLUSH_BYTES_PER_MS);
-            }
+            let extra_ms = match wait {
+                Wait::LogFlush => log.flushing.unwrap_or(0) / FLUSH_BYTES_PER_MS,
+                Wait::Rewrite => core.disk.budget().engine / REWRITE_BYTES_PER_MS,
+                _ => 0,
+            };
             let time = self.longest(wait);
-            (time >= limit).then_some((wait, time))
+            (time >= limit(wait) + Duration::from_millis(extra_ms)).then_some((wait, time))
         })
+    }
+
+    fn running_write(&self) -> Duration {
+        self.longest(Wait::Room)
+            .max(self.longest(Wait::EngineWrite))
+    }
+
+    fn remember_writes(&mut self, core: &Core) {
+        let durable = core.machine.durable().map(|position| position.index());
+        if core.vitals.sidelined().is_some() {
+            // That is a fault, and says nothing about the load.
+            self.longest_writes = Default::default();
+            return;
+        }
+        if self
+            .period
+            .is_none_or(|(before, began)| before != durable || began.elapsed() > WRITE_PERIOD_MAX)
+        {
+            self.period = Some((durable, Instant::now()));
+            self.longest_writes = [Duration::ZERO, self.longest_writes[0]];
+        }
+        self.longest_writes[0] = self.longest_writes[0].max(self.running_write());
     }
 
     fn longest(&self, wait: Wait) -> Duration {
@@ -134,34 +168,29 @@ impl CallTimer {
         Waits {
             log_ms: ms(running.max(recent)),
             engine_read_ms: ms(self.longest(Wait::EngineRead)),
-            engine_write_ms: self.longest_write.map_or(0, |(time, _)| ms(time)),
+            engine_write_ms: ms(self
+                .longest_writes
+                .into_iter()
+                .fold(self.running_write(), Duration::max)),
         }
     }
 }
 
-/// Whether the engine compacts or installs a snapshot. That takes as long as the data is large, and
-/// other calls may have to wait for it.
-pub(super) fn is_rewriting(core: &Core) -> bool {
-    let is_rewrite = |(call, _): &(Call, u64)| matches!(call, Call::Replace | Call::Compact);
-    running_in_engine(core).iter().any(is_rewrite)
-}
-
-fn running_in_engine(core: &Core) -> Vec<(Call, u64)> {
-    let costs = core.machine.store().engine().costs();
-    costs.map(|costs| costs.running()).unwrap_or_default()
-}
-
 fn engine_calls(core: &Core) -> Vec<(Wait, u64)> {
-    if is_rewriting(core) {
-        return Vec::new();
-    }
-    let calls = running_in_engine(core)
+    // Other calls may have to wait for a rewrite. That is a fault only where it stops the cluster.
+    let is_rewriting = core.is_rewriting();
+    let stops_others = core.term_led_by_raft().is_some() && core.alone().is_none()
+        || core.vitals.sidelined().is_some() && core.machine.is_throttled();
+    let calls = core
+        .engine_calls()
         .into_iter()
         .map(|(call, number)| match call {
             Call::Get | Call::Scan | Call::View => (Wait::EngineRead, number),
-            _ => (Wait::EngineWrite, number),
+            Call::Write | Call::Sync => (Wait::EngineWrite, number),
+            Call::Replace | Call::Compact => (Wait::Rewrite, number),
         });
     let applied = core.machine.progress().current().index;
     let room = core.machine.is_throttled().then_some((Wait::Room, applied));
-    calls.chain(room).collect()
+    let counts = |(wait, _): &(Wait, u64)| *wait == Wait::Rewrite || !is_rewriting || stops_others;
+    calls.chain(room).filter(counts).collect()
 }

@@ -15,7 +15,7 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
 pub(super) use self::directory::Landmarks;
-use self::hangs::{CallTimer, Wait, is_rewriting};
+use self::hangs::{CallTimer, Wait};
 use self::sideline::Sideliner;
 use super::core::Core;
 use crate::metrics::status::Hang;
@@ -129,7 +129,7 @@ impl Watchdog {
             let missing = checked
                 .await
                 .flatten()
-                .filter(|_| !is_rewriting(&self.core));
+                .filter(|_| !self.core.is_rewriting());
             if let Some(path) = &missing
                 && was_missing
             {

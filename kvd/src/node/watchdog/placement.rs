@@ -8,7 +8,6 @@ use std::time::Duration;
 
 use tokio::time::sleep;
 
-use super::hangs::is_rewriting;
 use crate::node::core::fitness::Fitness;
 use crate::node::core::{Core, Leadership};
 use crate::node::peer::status::deadline;
@@ -38,7 +37,7 @@ pub(super) async fn run(core: &Core, peers: &RequestClient) {
             streaks.clear();
             continue;
         }
-        if !own.declines && (in_large_checkpoint || is_rewriting(core)) {
+        if !own.declines && (in_large_checkpoint || core.is_rewriting()) {
             continue;
         }
         let survey = core.survey(peers, deadline(core)).await;
