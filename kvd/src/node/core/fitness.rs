@@ -52,6 +52,8 @@ pub(in crate::node) struct Fitness {
     pub(in crate::node) waits: Waits,
     /// Its disk hangs or is nearly full, its engine is being rewritten, or it is stopping.
     pub(in crate::node) is_impaired: bool,
+    /// It has recently handed leadership over because of its disk.
+    pub(in crate::node) is_on_probation: bool,
     /// Its `replica-priority` is 0.
     pub(in crate::node) declines: bool,
     pub(in crate::node) applied: Option<u64>,
@@ -110,6 +112,7 @@ impl Core {
                 || self.disk.is_below()
                 || self.is_rewriting()
                 || self.willingness.is_stopping.load(Relaxed),
+            is_on_probation: self.vitals.is_on_probation(),
             declines: self.willingness.declines.load(Relaxed),
             applied: Some(self.machine.progress().current().index),
             has_majority: self.is_majority(|id| {

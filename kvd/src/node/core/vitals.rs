@@ -15,6 +15,12 @@ use crate::raft::NodeId;
 /// A member repeats the report of its hang well within this time.
 const REPORT_TIME: Duration = Duration::from_secs(4);
 
+/// After a member has handed over for its disk, its priority does not count for this long. The time
+/// grows fourfold with each repetition within the memory.
+const PROBATION_MIN: Duration = Duration::from_secs(10);
+const PROBATION_MAX: Duration = Duration::from_secs(640);
+const PROBATION_MEMORY: Duration = Duration::from_secs(3600);
+
 #[derive(Default)]
 pub(in crate::node) struct Vitals {
     /// Spares commands the lock while the disk works.
@@ -27,6 +33,8 @@ struct Findings {
     hang: Option<Hang>,
     waits: Waits,
     sidelined: Option<Sidelined>,
+    /// The start and length of the last probation.
+    probation: Option<(Instant, Duration)>,
     reports: BTreeMap<NodeId, (Hang, Instant)>,
 }
 
@@ -70,6 +78,20 @@ impl Vitals {
         self.lock().sidelined = sidelined;
     }
 
+    /// Records that this member hands leadership over because of its disk.
+    pub(in crate::node) fn begin_probation(&self) {
+        let probation = &mut self.lock().probation;
+        let last = probation.filter(|(began, _)| began.elapsed() < PROBATION_MEMORY);
+        let time = last.map_or(PROBATION_MIN, |(_, time)| (4 * time).min(PROBATION_MAX));
+        *probation = Some((Instant::now(), time));
+    }
+
+    pub(super) fn is_on_probation(&self) -> bool {
+        self.lock()
+            .probation
+            .is_some_and(|(began, time)| began.elapsed() < time)
+    }
+
     /// Takes another member's report that its disk hangs, or no longer does.
     pub(in crate::node) fn record(&self, member: NodeId, hang: Option<Hang>) {
         let reports = &mut self.lock().reports;
@@ -81,5 +103,24 @@ impl Vitals {
         let state = self.lock();
         let (hang, at) = state.reports.get(&member)?;
         (at.elapsed() < REPORT_TIME).then(|| hang.clone())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::time::advance;
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_disk_that_fails_again_gets_a_longer_probation() {
+        let vitals = Vitals::default();
+        for (seconds, calm) in [(10, 1), (40, 1), (160, 1), (640, 1), (640, 3600), (10, 1)] {
+            vitals.begin_probation();
+            advance(Duration::from_secs(seconds - 1)).await;
+            assert!(vitals.is_on_probation());
+            advance(Duration::from_secs(calm)).await;
+            assert!(!vitals.is_on_probation());
+        }
     }
 }

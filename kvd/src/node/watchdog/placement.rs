@@ -54,6 +54,7 @@ pub(super) async fn run(core: &Core, peers: &RequestClient) {
             continue;
         };
         if own.is_slower_than(&survey[&next]) {
+            core.vitals.begin_probation();
             let sync_ms = own.sync_ms;
             tracing::warn!(
                 sync_ms,
@@ -70,7 +71,8 @@ pub(super) async fn run(core: &Core, peers: &RequestClient) {
 }
 
 fn is_better(other: &Fitness, leader: &Fitness) -> bool {
-    let is_preferred = leader.declines && !other.declines && other.keeps_up_with(leader);
+    let is_preferred =
+        leader.declines && !other.declines && !other.is_on_probation && other.keeps_up_with(leader);
     !other.is_impaired && (leader.is_slower_than(other) || is_preferred)
 }
 

@@ -95,6 +95,7 @@ impl Sideliner<'_> {
                 {
                     tracing::warn!("handing leadership over, because this node's disk hangs");
                     self.left_term = term;
+                    core.vitals.begin_probation();
                 }
             }
         }
