@@ -53,6 +53,7 @@ fn equally_slow_disks_keep_their_leader() {
         assert_eq!(client.call(&["SET", "key", &value]), Reply::Ok);
     }
     assert_eq!(nodes[first].info_number("raft_term"), term);
+    assert_eq!(client.call(&["RAFT.TRANSFER_LEADER"]), Reply::Ok);
 }
 
 #[test]

@@ -17,6 +17,9 @@ const RETRY_AFTER: Duration = Duration::from_millis(50);
 /// A member that takes longer to report its fitness is the last choice.
 const SURVEY_TIME: Duration = Duration::from_millis(250);
 
+/// Each of the votes may have to wait for a running sync, and then for its own.
+const SYNCS_PER_TRANSFER: u32 = 6;
+
 impl Core {
     /// Transfers leadership to another member, if this one leads and there is one.
     pub(in crate::node) async fn step_down(&self) {
@@ -57,7 +60,9 @@ impl Core {
         crash_point!("transfer_after");
         let mut changes = self.leadership_changes();
         let moved = changes.wait_for(|now| matches!(now, Leadership::Other { .. }));
-        match timeout(self.settings.hold.min(2 * self.peer_timeout()), moved).await {
+        let disk_time = SYNCS_PER_TRANSFER * self.log.activity().usual_flush_time();
+        let patience = self.settings.hold.min(2 * self.peer_timeout()) + disk_time;
+        match timeout(patience, moved).await {
             Ok(Ok(now)) => match (&*now, to) {
                 (Leadership::Other { id, .. }, Some(to)) if *id != to => {
                     Err("different node elected leader".to_owned())
