@@ -65,6 +65,16 @@ impl Preallocation {
         Ok(())
     }
 
+    /// Writes a zero at `end`, the end of the records, so that the next sync has to reach the disk.
+    pub(super) fn touch(&mut self, file: &File, end: u64) -> io::Result<()> {
+        match file.write_all_at(&[0], end) {
+            Ok(()) => self.len = self.len.max(end + 1),
+            Err(error) if error.kind() == io::ErrorKind::StorageFull => {}
+            Err(error) => return Err(error),
+        }
+        Ok(())
+    }
+
     /// Truncates the preallocated zeros, which begin at `end`.
     pub(super) fn cut(&mut self, file: &File, end: u64) -> io::Result<()> {
         if self.len > end {

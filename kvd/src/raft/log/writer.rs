@@ -82,6 +82,10 @@ impl Writer {
             tail.preallocation.restart();
             crash_point!("log_chunk_closed");
         }
+        if records.is_empty() {
+            // Such a flush measures the disk.
+            tail.preallocation.touch(&tail.file, tail.end)?;
+        }
         self.write(&mut tail, &records)?;
         tail.file.sync_data()?;
         *slot = Some(tail);

@@ -248,3 +248,19 @@ fn only_a_flush_on_the_logs_thread_rotates_the_files() {
     let journal = FileJournal::open(temp.path()).unwrap();
     assert_eq!(entries(&journal), held);
 }
+
+#[test]
+fn an_empty_flush_writes_a_zero_that_is_no_torn_record() {
+    let (temp, mut journal) = new_journal();
+    // Too long for preallocation.
+    journal.append(log_id(1, 1), body(1, 1 << 20)).unwrap();
+    sync(&mut journal);
+    sync(&mut journal);
+    assert_eq!(
+        fs::metadata(&journal.open.file.path).unwrap().len(),
+        journal.bytes() + 1
+    );
+    let opened = Opened::open(temp.path()).unwrap();
+    assert!(!opened.truncated);
+    assert_eq!(opened.state, journal.state());
+}
