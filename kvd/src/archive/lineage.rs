@@ -128,24 +128,35 @@ impl Archive {
         }
     }
 
-    /// Refuses `chosen` for the cluster that writes `own`, if it began too late to be an ancestor.
-    /// This is all that the timelines of clusters without shards can show.
-    pub fn check_not_younger(&self, chosen: u128, own: u128) -> Result<(), Error> {
+    /// Refuses a moment of `chosen` for the cluster that writes `own`, unless it can be that cluster's
+    /// past. Without shards no timeline names its parent, so another cluster's is returned as a guess.
+    pub fn check_past(
+        &self,
+        chosen: u128,
+        time_ms: u64,
+        own: u128,
+    ) -> Result<Option<&Timeline>, Error> {
         let find = |id| self.timelines.iter().find(|it| it.id == id);
-        match (find(chosen), find(own)) {
-            (Some(chosen), Some(own))
-                if chosen.shard.is_none()
-                    && chosen.folder.cluster != own.folder.cluster
-                    && chosen.start_ms() > own.start_ms() =>
-            {
-                Err(Error::Unreachable(format!(
-                    "only {chosen} reaches that moment, but the destination writes {own}, which \
-                     ends with {}; choose one with --timeline",
-                    own.end().unwrap_or_default()
-                )))
-            }
-            _ => Ok(()),
+        let (Some(chosen), Some(own)) = (find(chosen), find(own)) else {
+            return Ok(None);
+        };
+        if chosen.shard.is_some() || chosen.folder.cluster == own.folder.cluster {
+            return Ok(None);
         }
+        // A restored timeline starts at the time of its backup, but was written later.
+        let was_running = own.pieces().iter().any(|it| it.modified_ms < time_ms);
+        let has_rival = self.timelines.iter().any(|it| {
+            ![chosen.folder.cluster, own.folder.cluster].contains(&it.folder.cluster)
+                && it.start_ms() <= own.start_ms().min(time_ms)
+        });
+        if chosen.start_ms() >= own.start_ms() || was_running || has_rival {
+            return Err(Error::Unreachable(format!(
+                "only {chosen} reaches that moment, but the destination writes {own}, which ends \
+                 with {}; choose one with --timeline",
+                own.end().unwrap_or_default()
+            )));
+        }
+        Ok(Some(chosen))
     }
 }
 

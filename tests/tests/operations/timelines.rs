@@ -265,3 +265,39 @@ fn a_load_refuses_a_moment_that_only_a_rehearsal_reaches() {
     done(&[&load[..], &["--timeline", &rehearsal]].concat());
     assert_eq!(get(&nodes[0], "k"), "rehearsed");
 }
+
+#[test]
+fn a_load_refuses_an_older_cluster_and_an_abandoned_rebuild() {
+    let (_shared, temp) = (shared(), tempfile::tempdir().unwrap());
+    let mut nodes = ["older", "abandoned", "ours"].map(|name| archiving(temp.path(), name, &[]));
+    let archive = temp.path().join("archive");
+    let refuses = |source: &Node, destination: &Node| {
+        let (index, addr) = (format!("--index={}", archived(source)), destination.addr());
+        let load = [
+            "archive",
+            "load",
+            text(&archive),
+            &index,
+            "--replace",
+            "--addr",
+            &addr,
+        ];
+        refused(&load, exit::CONFIG, "but the destination writes");
+    };
+    nodes[0].start();
+    for _ in 0..2 {
+        write(&nodes[..1], 1, &["SET", "k", "real"]);
+    }
+    for node in &nodes[1..] {
+        done(&["archive", "restore", text(&archive), text(&node.dir)]);
+    }
+    nodes[1].start();
+    write(&nodes[1..2], 10, &["SET", "k", "abandoned"]);
+    write(&nodes[..1], 30, &["SET", "k", "older"]);
+    refuses(&nodes[0], &nodes[1]);
+    write(&nodes[1..2], 40, &["SET", "k", "abandoned"]);
+    nodes[2].start();
+    write(&nodes[2..], 1, &["SET", "k", "ours"]);
+    refuses(&nodes[1], &nodes[2]);
+    assert_eq!(get(&nodes[2], "k"), "ours");
+}

@@ -241,12 +241,16 @@ fn load_moment(
     let archive = flags.of_shard(archive)?;
     let mut rebuilt = loader.scratch(0)?;
     let plan = moment.plan(&archive)?;
+    replay(&mut rebuilt, &archive, &plan)?;
     if archive.timelines.len() > 1
         && let Some(own) = Writer::ask(&loader.node)
+        && let Some(other) =
+            archive.check_past(plan.timeline, rebuilt.point().time_ms, own.timeline)?
     {
-        archive.check_not_younger(plan.timeline, own.timeline)?;
+        warn(&format!(
+            "{other} is another cluster's, and is taken for the destination's past"
+        ));
     }
-    replay(&mut rebuilt, &archive, &plan)?;
     loader.copy_all(&rebuilt)
 }
 

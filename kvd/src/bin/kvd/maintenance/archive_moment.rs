@@ -43,7 +43,9 @@ pub(super) fn suggest_time(
             return Ok(());
         }
         if has_others && let [only] = &histories[..] {
-            say!("the archive has several histories, and all matches are in this one: {only}");
+            say!(
+                "the archive has several histories, and the time below is right only if this one is yours (--addr checks that): {only}"
+            );
         }
     }
     let time_ms = first.point.time_ms;
