@@ -69,7 +69,14 @@ impl ClusterStatus {
         let (reached, all, needed) = count_voters(&self.members);
         let voters = self.members.iter().filter(|it| it.role != Role::Learner);
         let others: Vec<_> = voters.filter(|voter| voter.name != self.node).collect();
-        let healthy = others.iter().filter(|it| it.problem().is_none()).count();
+        // Replicas fill up together, and a restart may be what gives them space.
+        let is_low = self
+            .members
+            .iter()
+            .any(|it| it.name == self.node && it.is_low());
+        let can_serve =
+            |it: &Member| it.problem().is_none() || is_low && it.is_low() && it.hang().is_none();
+        let healthy = others.iter().filter(|it| can_serve(it)).count();
         let is_voter = others.len() < all;
         is_voter && all > needed && reached >= needed && healthy < needed
     }
@@ -156,6 +163,10 @@ impl Member {
         Some(format!("backups fail on {}: {error}", self.name))
     }
 
+    fn is_low(&self) -> bool {
+        self.details.disk.is_some_and(|disk| disk.low)
+    }
+
     fn hang(&self) -> Option<String> {
         let hang = self.details.disk_hang.as_ref()?;
         Some(format!("the disk of {} hangs: {hang}", self.name))
@@ -167,7 +178,7 @@ impl Member {
             Some(hang)
         } else if !self.reachable {
             Some(format!("{name} is unreachable"))
-        } else if self.details.disk.is_some_and(|disk| disk.low) {
+        } else if self.is_low() {
             Some(format!("{name} is short of disk space"))
         } else {
             let lag = self.lag.filter(|lag| *lag > HEALTHY_LAG_MAX)?;
@@ -179,7 +190,7 @@ impl Member {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::metrics::status::{ArchiveStatus, Details};
+    use crate::metrics::status::{ArchiveStatus, Details, Disk};
 
     /// `b` leads, and all archive without a problem.
     fn members() -> [Member; 3] {
@@ -231,6 +242,26 @@ mod tests {
             (b.reachable, c.reachable) = (false, false)
         });
         assert!(two_down.starts_with("No quorum"));
+    }
+
+    #[test]
+    fn a_node_does_not_wait_for_space_that_it_lacks_too() {
+        for (low, waits) in [("", false), ("b", true), ("abc", false)] {
+            let mut members = members();
+            for member in &mut members {
+                member.details.disk = Some(Disk {
+                    used_bytes: 0,
+                    free_bytes: 0,
+                    low: low.contains(&member.name),
+                });
+            }
+            let status = serde_json::json!({
+                "cluster_id": "", "node": "a", "health": "degraded", "summary": "", "quorum": true,
+                "term": 1, "commit_index": 1, "members": members, "elections": [],
+            });
+            let status: ClusterStatus = serde_json::from_value(status).unwrap();
+            assert_eq!(status.needs_this_node(), waits, "{low}");
+        }
     }
 
     #[test]
