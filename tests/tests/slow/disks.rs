@@ -290,6 +290,11 @@ fn hung_snapshot_files_delay_only_the_member_that_needs_one() {
         let first = leader(&nodes);
         let [behind, other] = [1, 2].map(|n| (first + n) % 3);
         let end = nodes[first].info_number("raft_last_log_index");
+        // A start would read the last round's file.
+        until("the member has no snapshot file", || {
+            let files = std::fs::read_dir(nodes[behind].dir.join("groups/0/snapshots"));
+            files.unwrap().count() == 0
+        });
         nodes[behind].kill();
         load(&nodes[first], || {
             [first, other]

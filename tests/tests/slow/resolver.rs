@@ -95,8 +95,13 @@ fn outlasts_its_leader_and_a_restart(fault: &str) {
     for node in &mut nodes[1..] {
         assert_eq!(node.terminate(), Some(exit::OK));
     }
+    let logged = nodes[1].log().len();
     nodes[1..].iter_mut().for_each(Node::spawn);
     await_service(&nodes);
+    // Only the dead member is dialled again and again.
+    until("the restarted node has warned of that name", || {
+        nodes[1].log()[logged..].contains(&format!("address of a name host=\"node{dead}.test"))
+    });
     set_resolver(&nodes, WORKS);
     nodes[1].await_log("the name resolves again");
 }
