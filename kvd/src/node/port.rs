@@ -152,6 +152,7 @@ impl PeerPort {
                 false => Response::Refused,
             },
             Request::Status => services.reporter.answer_status(),
+            Request::Fitness => core.answer_fitness(),
             Request::Hang(hang) => {
                 core.vitals.record(asker, hang);
                 Response::Reply(Reply::Ok)

@@ -1,9 +1,10 @@
-//! How well a member could lead. It travels as a part of the member's status.
+//! How well a member could lead. It travels as JSON, so that any version can add to it.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
 use futures_util::future::join_all;
+use kvd_core::resp::Reply;
 use kvd_core::storage::Call;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
@@ -12,7 +13,7 @@ use super::{Core, Leadership};
 use crate::config::Values;
 use crate::env::Watched as _;
 use crate::metrics::health::is_slower;
-use crate::node::peer::status::status_through;
+use crate::node::peer::{Request, Response};
 use crate::raft::transport::RequestClient;
 use crate::raft::{Member, NodeId};
 
@@ -85,12 +86,6 @@ impl Fitness {
 /// The members that have answered.
 pub(in crate::node) type Survey = BTreeMap<NodeId, Fitness>;
 
-#[derive(Default, Deserialize)]
-#[serde(default)]
-struct StatusPart {
-    fitness: Fitness,
-}
-
 impl Core {
     /// The calls inside the engine, each with a number that changes with its progress.
     pub(in crate::node) fn engine_calls(&self) -> Vec<(Call, u64)> {
@@ -127,13 +122,25 @@ impl Core {
         }
     }
 
+    pub(in crate::node) fn answer_fitness(&self) -> Response {
+        let json = serde_json::to_string(&self.fitness()).expect("plain data serializes");
+        Response::Reply(Reply::bulk(json))
+    }
+
     /// Asks the other voters for their fitness.
     pub(in crate::node) async fn survey(&self, peers: &RequestClient, deadline: Instant) -> Survey {
         let others = self.voters().into_iter().filter(|id| *id != self.id);
         let asked = others.map(|id| async move {
             let member = self.member(id)?;
-            let status: StatusPart = status_through(self, peers, id, &member, deadline).await?;
-            Some((id, status.fitness))
+            let patience = deadline.saturating_duration_since(Instant::now());
+            let asked = peers.call(id, &member.raft_addr, Request::Fitness.encode(), patience);
+            match self.understand(asked.await).ok()? {
+                Response::Reply(Reply::Bulk(json)) => {
+                    Some((id, serde_json::from_slice(&json).ok()?))
+                }
+                Response::Stands => Some((id, Fitness::default())),
+                _ => None,
+            }
         });
         join_all(asked).await.into_iter().flatten().collect()
     }

@@ -35,6 +35,8 @@ pub(super) enum Request {
     Stand { term: u64 },
     /// Asks for the member's part of the cluster status.
     Status,
+    /// Asks how well the member could lead.
+    Fitness,
     /// Reports that the sender's disk hangs, or no longer does. The sender may be unable to answer
     /// requests meanwhile.
     Hang(Option<Hang>),
@@ -157,6 +159,9 @@ const STATUS_TERM: u64 = u64::MAX;
 /// The same for the ticket of [`Chore::Checkpoint`], which releases before 0.4.0 do not know.
 const CHECKPOINT_TERM: u64 = u64::MAX - 1;
 
+/// The same for [`Request::Fitness`], which releases before 0.5.0 do not know.
+const FITNESS_TERM: u64 = u64::MAX - 2;
+
 const DONE: u8 = 1;
 const REFUSED: u8 = 2;
 const UNKNOWN: u8 = 3;
@@ -189,6 +194,7 @@ impl Request {
             }
             Request::Barrier { term } => put(&mut out, BARRIER, &[*term]),
             Request::Stand { term } => put(&mut out, STAND, &[*term]),
+            Request::Fitness => put(&mut out, STAND, &[FITNESS_TERM]),
             Request::Status => put(&mut out, STAND, &[STATUS_TERM]),
             Request::Join(JoinRequest {
                 name,
@@ -268,6 +274,7 @@ impl Request {
                 term: r.u64("request")?,
             },
             STAND => match r.u64("request")? {
+                FITNESS_TERM => Request::Fitness,
                 STATUS_TERM => Request::Status,
                 CHECKPOINT_TERM => Request::Ticket(Chore::Checkpoint),
                 term => Request::Stand { term },
@@ -471,6 +478,8 @@ mod tests {
             Request::Barrier { term: 3 },
             Request::Stand { term: 4 },
             Request::Status,
+            Request::Fitness,
+            Request::Hang(None),
             Request::Join(JoinRequest {
                 name: "node1".to_owned(),
                 raft_addr: "h:1".to_owned(),

@@ -8,7 +8,6 @@ use tokio::time::Instant;
 
 use super::{Request, Response};
 use crate::node::core::Core;
-use crate::raft::transport::RequestClient;
 use crate::raft::{Member, NodeId};
 
 /// The bounds of a check's timeout, which is three election timeouts. By default it fits into the
@@ -28,20 +27,11 @@ pub(in crate::node) async fn ask_status<T: DeserializeOwned + Default>(
     member: &Member,
     deadline: Instant,
 ) -> Option<T> {
-    status_through(core, &core.peers, id, member, deadline).await
-}
-
-/// The same over other connections.
-pub(in crate::node) async fn status_through<T: DeserializeOwned + Default>(
-    core: &Core,
-    peers: &RequestClient,
-    id: NodeId,
-    member: &Member,
-    deadline: Instant,
-) -> Option<T> {
-    let patience = deadline.saturating_duration_since(Instant::now());
-    let asked = peers.call(id, &member.raft_addr, Request::Status.encode(), patience);
-    match core.understand(asked.await).ok()? {
+    match core
+        .ask(id, member, &Request::Status, deadline)
+        .await
+        .ok()?
+    {
         Response::Reply(Reply::Bulk(json)) => {
             Some(serde_json::from_slice(&json).unwrap_or_default())
         }

@@ -20,7 +20,6 @@ use crate::metrics::shards::ShardsStatus;
 use crate::metrics::status::{
     ClusterStatus, Commands, Details, Disk, Election, Hang, Health, Member, Role,
 };
-use crate::node::core::fitness::Fitness;
 use crate::node::core::{Core, Leadership};
 use crate::node::peer::Response;
 use crate::node::peer::status::{ask_status, deadline};
@@ -38,7 +37,6 @@ const ELECTIONS_KEPT: usize = 10;
 struct Report {
     details: Details,
     committed: u64,
-    fitness: Fitness,
     /// From the leader: the last entry that each member holds.
     matched: BTreeMap<NodeId, u64>,
     elections: VecDeque<Election>,
@@ -208,9 +206,7 @@ impl Reporter {
         let engine = self.core.machine.store().engine();
         let [read, write, other] = clients.latencies().map(|(_, kind)| kind.buckets.to_vec());
         let members = status.members.iter();
-        let fitness = self.core.fitness();
         Report {
-            fitness,
             details: Details {
                 version: Some(env!("CARGO_PKG_VERSION").to_owned()),
                 engine: Some(engine.name().to_owned()),
@@ -230,7 +226,7 @@ impl Reporter {
                     .expect("no panic while held")
                     .clone(),
                 throttling: Some(throttling(&self.core.machine)),
-                log_sync_ms: fitness.sync_ms,
+                log_sync_ms: self.core.fitness().sync_ms,
                 disk_hang: self.core.vitals.hang(),
                 gauges: *clients.gauges.lock().expect("no panic while held"),
             },
