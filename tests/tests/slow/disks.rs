@@ -224,7 +224,8 @@ fn engine_hangs(kind: &str, places: &[usize], call: &str) {
     let first = leader(&nodes);
     let hung: Vec<_> = places.iter().map(|n| &nodes[(first + n) % 3]).collect();
     let last = &nodes[(first + 2) % 3];
-    let is_logged = || hung.iter().all(|node| node.log().contains(call));
+    // The first member that hangs may keep the others from it.
+    let is_logged = || hung.iter().any(|node| node.log().contains(call));
     if kind == "read" {
         // More than any cache holds.
         succeed(last, &["SET", "cold", &"x".repeat(4 << 20)]);
@@ -239,12 +240,13 @@ fn engine_hangs(kind: &str, places: &[usize], call: &str) {
         hang(node, kind, "groups/0/engine");
     }
     let mut reader = last.client();
-    reader.send(&["COPY", "cold", "copy"]).unwrap();
-    if places == ALL {
-        // The first member to fill its table may stop the load.
-        load(last, || hung.iter().any(|node| node.log().contains(call)));
+    if kind == "read" {
+        reader.send(&["COPY", "cold", "copy"]).unwrap();
+        until("the hang is logged", is_logged);
     } else {
         load(last, is_logged);
+    }
+    if places != ALL {
         succeed(last, &["SET", "key", "1"]);
     }
     hung.into_iter().for_each(release);
