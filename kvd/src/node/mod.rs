@@ -576,7 +576,11 @@ impl Node {
 
     pub(crate) fn reply_spool(&self) -> ReplySpool {
         let Resources { dir, disk, .. } = self.resources();
-        ReplySpool::new(dir.lock().path().to_owned(), disk.clone())
+        ReplySpool::new(
+            dir.lock().path().to_owned(),
+            disk.clone(),
+            self.lifecycle.setup.env.workers.clone(),
+        )
     }
 
     fn serving(&self) -> Result<Arc<Services>, Reply> {

@@ -3,8 +3,8 @@
 //! All clients share one file, so they need no descriptors of their own. It has no name, so a crash
 //! leaves nothing behind. Pieces are appended, and each becomes a hole once it has been sent.
 //!
-//! One thread makes all calls on the file. If it hangs, reads go on as on a full disk, and keep
-//! neither their workers nor their views.
+//! One thread writes the file, and another reads it. If a write hangs, commands go on as on a full
+//! disk, and keep neither their workers nor their views.
 
 use std::fs::File;
 use std::os::unix::fs::FileExt as _;
@@ -21,7 +21,7 @@ use kvd_plugin_api::{begin_write_out, write_out_pieces};
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
-use crate::env::{Threads, Worker};
+use crate::env::{Threads, Worker, Workers};
 use crate::log_throttle::Throttle;
 use crate::node::disk::DiskGuard;
 
@@ -48,8 +48,10 @@ pub struct ReplySpool {
     current: Mutex<(Weak<File>, u64)>,
     bytes: AtomicU64,
     /// Started for the first piece.
-    thread: OnceLock<Worker<Job>>,
-    /// When the thread's present call began.
+    writer: OnceLock<Worker<Job>>,
+    reader: OnceLock<Worker<Job>>,
+    workers: Arc<dyn Workers>,
+    /// When the writer's present call began.
     busy_since: Mutex<Option<Instant>>,
     stall_warnings: Throttle,
 }
@@ -66,13 +68,19 @@ pub(crate) struct SpooledPiece {
 }
 
 impl ReplySpool {
-    pub(in crate::node) fn new(dir: PathBuf, disk: Arc<DiskGuard>) -> Self {
+    pub(in crate::node) fn new(
+        dir: PathBuf,
+        disk: Arc<DiskGuard>,
+        workers: Arc<dyn Workers>,
+    ) -> Self {
         ReplySpool {
             dir,
             disk,
             current: Mutex::default(),
             bytes: AtomicU64::new(0),
-            thread: OnceLock::new(),
+            writer: OnceLock::new(),
+            reader: OnceLock::new(),
+            workers,
             busy_since: Mutex::default(),
             stall_warnings: Throttle::new(1),
         }
@@ -82,7 +90,7 @@ impl ReplySpool {
     #[cfg(test)]
     pub(crate) fn with_floor(dir: &std::path::Path, floor: u64) -> Self {
         let disk = DiskGuard::new(dir, dir.to_owned(), Some(floor));
-        Self::new(dir.to_owned(), Arc::new(disk))
+        Self::new(dir.to_owned(), Arc::new(disk), Arc::new(Threads))
     }
 
     /// The size of all pieces.
@@ -134,11 +142,8 @@ impl ReplySpool {
     }
 
     fn submit(self: &Arc<Self>, call: impl FnOnce(&Arc<Self>) + Send + 'static) {
-        let thread = self.thread.get_or_init(|| {
-            Worker::<Job>::start(&Threads, "kvd-spool", |jobs| {
-                jobs.into_iter().all(|job| job.map(|call| call()).is_some())
-            })
-        });
+        // A write blocks its caller, so it needs a real thread in the simulation too.
+        let thread = self.writer.get_or_init(|| start(&Threads));
         let spool = self.clone();
         thread.submit(Some(Box::new(move || {
             *spool.busy_since() = Some(Instant::now());
@@ -182,9 +187,15 @@ impl ReplySpool {
     }
 }
 
+fn start(workers: &dyn Workers) -> Worker<Job> {
+    Worker::<Job>::start(workers, "kvd-spool", |jobs| {
+        jobs.into_iter().all(|job| job.map(|call| call()).is_some())
+    })
+}
+
 impl Drop for ReplySpool {
     fn drop(&mut self) {
-        if let Some(thread) = self.thread.get() {
+        for thread in [self.writer.get(), self.reader.get()].into_iter().flatten() {
             thread.submit(None);
         }
     }
@@ -195,7 +206,8 @@ impl SpooledPiece {
     pub(crate) fn take(self) -> oneshot::Receiver<io::Result<Vec<u8>>> {
         let (done, read) = oneshot::channel();
         let spool = self.spool.clone();
-        spool.submit(move |_| drop(done.send(self.read())));
+        let reader = spool.reader.get_or_init(|| start(&*spool.workers));
+        reader.submit(Some(Box::new(move || drop(done.send(self.read())))));
         read
     }
 
