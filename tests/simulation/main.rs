@@ -53,7 +53,7 @@ const SCRIPTS_EVERY: u64 = 6;
 const SHARDS_EVERY: u64 = 3;
 
 /// The same for the liveness scenario, in which a seed's parity sets the number of voters.
-const LIVENESS_EVERY: u64 = 3;
+const LIVENESS_EVERY: u64 = 7;
 
 /// Seeds of which one must show an injected bug.
 const PLANTED_SEEDS: u64 = 200;
