@@ -2,7 +2,7 @@
 //! bound. The fault then stays while others follow.
 
 use std::fs;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use kvd::resp::Reply;
 use kvd_tests::patience::Patience;
@@ -43,6 +43,7 @@ impl Cluster<'_> {
             self.delay(n, kind, HANG, folder);
             self.states[n].hangs = true;
         }
+        let began = Instant::now();
         let (healthy, mut patience) = ((n + 1) % count, Patience::new(PAUSE_MAX));
         while self.ask(healthy, &["SET", "liveness", name], PAUSE_MAX) != Some(Reply::Ok)
             || name == "slow-leader" && leader(&self.nodes) == n
@@ -55,6 +56,7 @@ impl Cluster<'_> {
             pause("polling", Duration::from_millis(20));
         }
         self.happened("liveness checks");
+        println!("{name} ({what}): progress after {:.1?}", began.elapsed());
     }
 
     /// Delays the calls of a `kind` below a folder of a member's data directory.
