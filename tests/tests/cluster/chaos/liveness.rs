@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use kvd::resp::Reply;
 use kvd_tests::patience::Patience;
-use kvd_tests::{leader, pause, text};
+use kvd_tests::{leader, pause, text, until};
 
 use super::cluster::Cluster;
 use crate::slow::delays::{HANG, arm};
@@ -28,6 +28,15 @@ impl Cluster<'_> {
     /// Heals the cluster, injects a slow fault, and checks that writes go on.
     pub(super) fn slow_fault(&mut self, name: &str, what: usize) {
         self.settle();
+        // A member that still needs a snapshot is not yet part of a healthy majority.
+        for n in 0..self.nodes.len() {
+            until("the member has caught up", || {
+                matches!(
+                    self.ask(n, &["EXISTS", "liveness"], PAUSE_MAX),
+                    Some(Reply::Int(_))
+                )
+            });
+        }
         let (count, mut n) = (self.nodes.len(), leader(&self.nodes));
         let slow = Duration::from_millis(300 + what as u64 % 400);
         if name == "hung-follower" {
