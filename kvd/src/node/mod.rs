@@ -63,6 +63,7 @@ use crate::metrics::status::{ClusterStatus, Hang};
 use crate::metrics::timing::Histogram;
 use crate::outcome;
 use crate::push::Audience;
+use crate::raft::apply::outcome::AppliedBatch;
 use crate::raft::entry::Group;
 use crate::raft::snapshot::spool::Spool;
 use crate::raft::{Member, NodeId};
@@ -155,15 +156,21 @@ impl Node {
     ///
     /// One error for every command of the batch; its prefix gives the outcome.
     pub async fn propose(&self, group: Group, early: Option<Early>) -> Result<Written, Reply> {
+        let AppliedBatch { index, outcome } = self.submit(group).await?;
+        let replies = outcome.encode();
+        if let Some(early) = early {
+            early(&replies);
+        }
+        Ok(Written { replies, index })
+    }
+
+    /// As [`propose`](Self::propose), with the outcome as an enum.
+    pub(crate) async fn submit(&self, group: Group) -> Result<AppliedBatch, Reply> {
         if !group.is_internal() {
             self.serving()?.levels.check_commands(&group)?;
             self.lifecycle.mark_used();
         }
-        let written = self.serving()?.proposer.propose(group).await?;
-        if let Some(early) = early {
-            early(&written.replies);
-        }
-        Ok(written)
+        self.serving()?.proposer.propose(group).await
     }
 
     /// Refuses the command `name` unless the cluster has feature level `level`.

@@ -190,7 +190,7 @@ impl Host for Node {
     }
 
     fn propose(&self, group: Group) -> impl Future<Output = Proposed> + Send {
-        Proposed::of(group, |group| Node::propose(self, group, None))
+        Proposed::by(self, group)
     }
 
     async fn read(&self, level: ReadLevel, after: u64) -> Result<Reading, Reply> {

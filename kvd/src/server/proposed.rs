@@ -1,15 +1,13 @@
 //! The outcome of a command batch, as the server passes it on.
-//!
-//! Between members and in the log, an outcome is a list of replies and an index, whose released
-//! forms also carry signals. Only this file reads those.
 
 use futures_util::FutureExt as _;
 use kvd_core::command::slots::{is_misplaced, try_again};
 use kvd_core::resp::Reply;
 
-use crate::node::Written;
+use crate::node::{Node, Written};
 use crate::outcome;
 use crate::push::ScriptReads;
+use crate::raft::apply::outcome::{AppliedBatch, BatchOutcome, BatchShape};
 use crate::raft::entry::Group;
 
 /// The outcome of a proposal.
@@ -18,7 +16,8 @@ pub enum Proposed {
     /// Entry `index` executed the batch.
     Executed {
         index: u64,
-        /// One for each command, or for the first ones of a divisible batch.
+        extent: Extent,
+        /// One for each command that was executed.
         replies: Vec<Reply>,
         script_reads: ScriptReads,
     },
@@ -26,6 +25,14 @@ pub enum Proposed {
     Skipped { index: u64, reason: BatchError },
     /// The batch is not known to be in the log.
     Failed(BatchError),
+}
+
+/// Which commands of a batch were executed.
+#[derive(Debug, PartialEq)]
+pub enum Extent {
+    Whole,
+    /// The first ones of a divisible batch. The others must be proposed again.
+    Part,
 }
 
 /// Why the commands of a batch, whether it reads or writes, have no replies of their own.
@@ -46,7 +53,13 @@ pub enum BatchError {
 }
 
 impl Proposed {
-    /// Hands `group` to `propose`, and decodes the result.
+    pub(crate) fn by(node: &Node, group: Group) -> impl Future<Output = Self> {
+        let commands = group.len();
+        node.submit(group)
+            .map(move |applied| Self::new(applied, commands))
+    }
+
+    /// Hands `group` to a host that answers in the released form.
     pub(crate) fn of<F>(
         group: Group,
         propose: impl FnOnce(Group) -> F,
@@ -54,30 +67,34 @@ impl Proposed {
     where
         F: Future<Output = Result<Written, Reply>>,
     {
-        let (commands, watches) = (group.len(), group.has_preconditions());
-        propose(group).map(move |written| Self::decode(written, commands, watches))
+        let shape = BatchShape::from(&group);
+        let decode = move |Written { replies, index }| AppliedBatch::decode(index, replies, shape);
+        propose(group).map(move |written| Self::new(written.map(decode), shape.commands))
     }
 
-    fn decode(written: Result<Written, Reply>, commands: usize, watches: bool) -> Self {
-        let Written { mut replies, index } = match written {
-            Ok(written) => written,
+    fn new(applied: Result<AppliedBatch, Reply>, commands: usize) -> Self {
+        let AppliedBatch { index, outcome } = match applied {
+            Ok(applied) => applied,
             Err(error) => return Proposed::Failed(error.into()),
+        };
+        let skipped = |reason| Proposed::Skipped { index, reason };
+        let (extent, mut replies) = match outcome {
+            BatchOutcome::Executed(replies) => (Extent::Whole, replies),
+            BatchOutcome::ExecutedInPart(replies) => (Extent::Part, replies),
+            BatchOutcome::Aborted => return skipped(BatchError::Aborted),
+            BatchOutcome::Misplaced => return skipped(BatchError::Misplaced),
+            // The host should have proposed it again.
+            BatchOutcome::Deferred => return skipped(Reply::error("ERR internal error").into()),
         };
         // A surplus reply says what the scripts have read; see `raft::apply::prepared`.
         let script_reads = ScriptReads::from_surplus(replies.get(commands));
         replies.truncate(commands);
-        let reason = match &replies[..] {
-            [first, ..] if is_misplaced(first) => BatchError::Misplaced,
-            [Reply::NullArray] if watches => BatchError::Aborted,
-            _ => {
-                return Proposed::Executed {
-                    index,
-                    replies,
-                    script_reads,
-                };
-            }
-        };
-        Proposed::Skipped { index, reason }
+        Proposed::Executed {
+            index,
+            extent,
+            replies,
+            script_reads,
+        }
     }
 
     /// The entry that holds the batch, if that is known.
@@ -125,13 +142,19 @@ mod tests {
     /// The outcome of a batch of one command.
     fn decoded(replies: &[Reply], index: u64, watches: bool) -> Proposed {
         let replies = replies.to_vec();
-        Proposed::decode(Ok(Written { replies, index }), 1, watches)
+        let batch = BatchShape {
+            commands: 1,
+            has_watches: watches,
+            is_divisible: false,
+        };
+        Proposed::new(Ok(AppliedBatch::decode(index, replies, batch)), 1)
     }
 
     #[test]
     fn the_signals_in_released_replies_are_decoded() {
         let executed = |reply, have_read: bool| Proposed::Executed {
             index: 7,
+            extent: Extent::Whole,
             replies: vec![reply],
             script_reads: ScriptReads::from_surplus((!have_read).then_some(&Reply::Null)),
         };
@@ -151,11 +174,11 @@ mod tests {
             skipped(BatchError::Aborted)
         );
         assert_eq!(
-            Proposed::decode(Err(changed()), 1, false),
+            Proposed::new(Err(changed()), 1),
             Proposed::Failed(BatchError::UserChanged)
         );
         assert_eq!(
-            Proposed::decode(Err(full()), 1, false),
+            Proposed::new(Err(full()), 1),
             Proposed::Failed(BatchError::DiskFull(full()))
         );
         // BLPOP and scripts can give the same replies as their own.

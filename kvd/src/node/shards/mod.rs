@@ -155,9 +155,9 @@ impl ShardNode {
         group.command(&[META_SHARD, &step.encode()]);
         let deadline = Instant::now() + STEP_TIME_MAX;
         let proposed = timeout(STEP_TIME_MAX, self.proposer.propose(group.finish()));
-        let mut written = proposed.await.map_err(|_| outcome::no_majority())??;
+        let written = proposed.await.map_err(|_| outcome::no_majority())??;
         let applied = core.applied(written.index, deadline).await;
-        match applied.and(written.replies.pop()) {
+        match applied.and(written.outcome.replies().last().cloned()) {
             Some(reply) if !reply.is_error() => Ok(reply),
             failed => Err(failed.unwrap_or_else(outcome::no_majority)),
         }

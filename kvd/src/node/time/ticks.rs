@@ -93,7 +93,7 @@ impl Ticker {
         let mut step = GroupBuilder::internal();
         step.command(&[META_INDEX, &[may_grow.into()]]);
         let written = self.proposer.propose(step.finish()).await;
-        written.is_ok_and(|written| written.replies == [Reply::Ok])
+        written.is_ok_and(|written| written.outcome.replies() == [Reply::Ok])
     }
 
     async fn needs_tick(&self) -> bool {

@@ -19,6 +19,7 @@ use crate::node::core::{AskError, Leadership};
 use crate::node::peer::{Request, Response};
 use crate::node::types::Written;
 use crate::node::write::Proposer;
+use crate::raft::apply::outcome::AppliedBatch;
 use crate::raft::apply::rehearsal::has_scripts;
 use crate::raft::entry::Group;
 use crate::raft::{Member, NodeId};
@@ -103,7 +104,7 @@ impl Proposer {
         // On the wire, index 0 marks a batch that is not in the log; see `outcomes`.
         for (wait, commands) in waits {
             match wait.await {
-                Ok(Outcome::Done(Written { replies, index })) => written.push((index, replies)),
+                Ok(Outcome::Done(batch)) => written.push((batch.index, batch.outcome.encode())),
                 Ok(Outcome::Rejected(error)) => written.push((0, vec![error; commands])),
                 Ok(Outcome::SendAlone) => written.push((0, Vec::new())),
                 Ok(Outcome::Refused) => refused = true,
@@ -150,12 +151,12 @@ impl Proposer {
             }
             false => self.core.settings.write_timeout,
         };
-        let (term, count) = (leader.term, jobs.len());
+        let term = leader.term;
         let request = Request::Forward { term, groups };
         let asked = self
             .core
             .ask(leader.id, &leader.member, &request, sent.at + patience);
-        let mut asked = std::pin::pin!(async { outcomes(asked.await, count) });
+        let mut asked = std::pin::pin!(async { outcomes(&request, asked.await) });
         let leads =
             |now: &Leadership| matches!(now, Leadership::Other { term: of, .. } if *of == term);
         let mut leadership = self.core.leadership_changes();
@@ -208,14 +209,17 @@ impl Proposer {
             }
             outcome
         };
+        let done = |Written { replies, index }| {
+            Outcome::Done(AppliedBatch::decode(index, replies, &job.group))
+        };
         let outcome = tokio::select! {
             biased;
-            written = &mut applied => written.map_or(Outcome::Unknown, Outcome::Done),
+            written = &mut applied => written.map_or(Outcome::Unknown, done),
             () = later_term => {
                 let skipped = self.core.machine.progress().current().installed != sent.installed;
                 // It may have been applied just before.
                 match applied.try_recv() {
-                    Ok(written) => Outcome::Done(written),
+                    Ok(written) => done(written),
                     Err(_) if skipped => Outcome::Unknown,
                     Err(_) => Outcome::Refused,
                 }
@@ -251,15 +255,19 @@ impl Proposer {
     }
 }
 
-/// The outcomes of the `count` batches of a request.
-fn outcomes(answer: Result<Response, AskError>, count: usize) -> Vec<Outcome> {
-    let all = |outcome: fn() -> Outcome| std::iter::repeat_with(outcome).take(count).collect();
+/// The outcomes of the batches of a request.
+fn outcomes(request: &Request, answer: Result<Response, AskError>) -> Vec<Outcome> {
+    let Request::Forward { groups, .. } = request else {
+        unreachable!("no other request has batches");
+    };
+    let all = |outcome: fn() -> Outcome| groups.iter().map(|_| outcome()).collect();
     match answer {
-        Ok(Response::Done(written)) if written.len() == count => written
+        Ok(Response::Done(written)) if written.len() == groups.len() => written
             .into_iter()
-            .map(|(index, mut replies)| match index {
+            .zip(groups)
+            .map(|((index, mut replies), group)| match index {
                 0 => replies.pop().map_or(Outcome::SendAlone, Outcome::Rejected),
-                _ => Outcome::Done(Written { replies, index }),
+                _ => Outcome::Done(AppliedBatch::decode(index, replies, group)),
             })
             .collect(),
         Ok(Response::Refused) | Err(AskError::NotSent) => all(|| Outcome::Refused),

@@ -10,8 +10,8 @@
 //! `pipeline`).
 //!
 //! A batch is done if its entry was applied here or answered by the leader. It may be proposed
-//! again only if it was refused before the append, applied as void (see `scripts`) or deferred (see
-//! `apply::deferral`). Any other outcome is unknown and never retried.
+//! again only if it was refused before the append, or if apply found it void or deferred it (see
+//! `apply::outcome`). Any other outcome is unknown and never retried.
 
 mod deadlines;
 mod forward;
@@ -46,10 +46,9 @@ use super::disk::grows;
 use super::peer::publish::Publisher;
 use super::setup::NodeMetrics;
 use super::time::Timekeeper;
-use super::types::Written;
 use crate::access::Access;
 use crate::raft::apply::batch::resets_time;
-use crate::raft::apply::deferral::is_deferred;
+use crate::raft::apply::outcome::{AppliedBatch, BatchOutcome, EntryOutcome};
 use crate::raft::entry::{Group, GroupBuilder, Stamp};
 use crate::raft::{Proposal, ReplySlot, TypeConfig, entry};
 use crate::{env, outcome};
@@ -75,8 +74,8 @@ const RETRY_AFTER: Duration = Duration::from_millis(20);
 
 /// The outcome of a command batch.
 pub(super) enum Outcome {
-    /// It was applied.
-    Done(Written),
+    /// It was applied, and not deferred.
+    Done(AppliedBatch),
     /// The leader has kept it out of the log, with this error.
     Rejected(Reply),
     /// It was not applied, and never will be.
@@ -320,7 +319,7 @@ fn drop_given_up(queue: &mut VecDeque<Job>) {
 
 impl Proposer {
     /// Proposes a client's batch and waits for its outcome, for a bounded time.
-    pub(super) async fn propose(self: &Arc<Self>, group: Group) -> Result<Written, Reply> {
+    pub(super) async fn propose(self: &Arc<Self>, group: Group) -> Result<AppliedBatch, Reply> {
         let (job, outcome) = Job::new(group, self.core.settings.hold);
         match self.core.vitals.sidelined().map(|_| self.core.leadership()) {
             // The queue's task may be blocked with the Raft thread.
@@ -331,7 +330,7 @@ impl Proposer {
         }
         match outcome.await {
             Ok(Outcome::Rejected(error)) => Err(error),
-            Ok(Outcome::Done(written)) => Ok(written),
+            Ok(Outcome::Done(applied)) => Ok(applied),
             Ok(Outcome::Refused | Outcome::SendAlone) => Err(outcome::cluster_down()),
             _ if planted!("wrong_refusal") => Err(outcome::cluster_down()),
             Ok(Outcome::Unknown) | Err(_) => Err(outcome::leadership_changed()),
@@ -525,19 +524,18 @@ impl Proposer {
             if resets && result.is_err() {
                 this.time.forget();
             }
-            match result {
-                // Another entry took the index that the scripts ran for, so no batch was executed.
-                Ok(response) if response.data.groups.is_empty() => {
+            match result.map(|done| (done.log_id.index, EntryOutcome::decode(done.data))) {
+                Ok((_, EntryOutcome::Void)) => {
                     this.push_back_to_front(jobs);
                     this.wake.notify_one();
                 }
-                Ok(response) => {
+                Ok((index, EntryOutcome::Applied(batches))) => {
                     this.publisher.publish_all(messages);
-                    let index = response.log_id.index;
-                    for (job, replies) in jobs.into_iter().zip(response.data.groups) {
-                        match is_deferred(&job.group, &replies) {
-                            true => this.defer(job),
-                            false => job.finish(Outcome::Done(Written { replies, index })),
+                    for (job, replies) in jobs.into_iter().zip(batches) {
+                        let applied = AppliedBatch::decode(index, replies, &job.group);
+                        match applied.outcome {
+                            BatchOutcome::Deferred => this.defer(job),
+                            _ => job.finish(Outcome::Done(applied)),
                         }
                     }
                 }

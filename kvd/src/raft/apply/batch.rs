@@ -14,6 +14,7 @@ use kvd_core::storage;
 
 use super::deferral::{defers_rest, defers_whole};
 use super::executor::Stop;
+use super::outcome::BatchOutcome;
 use super::prepared::{SCRIPT_EFFECTS, apply_effects};
 use crate::raft::codec::Malformed;
 use crate::raft::entry::{Commands, Group, Rule};
@@ -135,7 +136,7 @@ pub(super) fn run_group(
     seed: u64,
     asked: &mut bool,
     mut interceptor: Option<Interceptor<'_>>,
-) -> Result<Vec<Reply>, GroupError> {
+) -> Result<BatchOutcome, GroupError> {
     // An older member stops here too.
     if group.is_divisible() && txn.level() < DOCUMENTS_LEVEL {
         return Err(Malformed("command batch: unknown flag").into());
@@ -144,13 +145,13 @@ pub(super) fn run_group(
     let mut watched = Vec::new();
     group.preconditions(|key, token| watched.push((key.to_vec(), token)))?;
     if !watched.is_empty() && !txn.unchanged(watched)? {
-        return Ok(vec![Reply::NullArray]);
+        return Ok(BatchOutcome::Aborted);
     }
     if txn.slot_state().is_shared && !is_served(group, txn)? {
-        return Ok(vec![slots::misplaced()]);
+        return Ok(BatchOutcome::Misplaced);
     }
     if defers_whole(group, txn)? {
-        return Ok(Vec::new());
+        return Ok(BatchOutcome::Deferred);
     }
     if !group.is_empty() {
         txn.set_used();
@@ -165,7 +166,14 @@ pub(super) fn run_group(
     // After one run has failed there is no other, so no command is executed more than twice.
     let mut allows_runs = interceptor.is_none() && !group.is_internal();
     let mut args = Vec::new();
-    while progress.commands.next_into(&mut args)? && !defers_rest(group, &args, txn)? {
+    while progress.commands.next_into(&mut args)? {
+        if defers_rest(group, &args, txn)? {
+            txn.record_removals()?;
+            return Ok(match progress.replies[..] {
+                [] => BatchOutcome::Deferred,
+                _ => BatchOutcome::ExecutedInPart(progress.replies),
+            });
+        }
         let reply = match &mut interceptor {
             _ if group.is_internal() => run_internal(&args, txn, asked)?,
             Some(execute) => execute(&progress.call(&args), txn)?,
@@ -189,7 +197,7 @@ pub(super) fn run_group(
         }
     }
     txn.record_removals()?;
-    Ok(progress.replies)
+    Ok(BatchOutcome::Executed(progress.replies))
 }
 
 /// Whether the shard serves every command of a batch. Otherwise none runs, which keeps a transaction

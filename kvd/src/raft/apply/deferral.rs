@@ -2,23 +2,14 @@
 //!
 //! A short command can change a long document, so only apply knows the work. Every member counts the
 //! same, and defers the same commands. A command that concerns no index is deferred only with its
-//! batch.
-//!
-//! A batch that is deferred whole has no replies, and the leader proposes it again. A divisible batch
-//! has the replies of its first commands, and its connection proposes the others.
+//! batch. `BatchOutcome` says who proposes the deferred commands again.
 
 use kvd_core::command;
 use kvd_core::command::data::search::may_index;
 use kvd_core::keyspace::Txn;
-use kvd_core::resp::Reply;
 
 use super::batch::GroupError;
 use crate::raft::entry::Group;
-
-/// Whether apply has executed nothing of `group`, which must be proposed again.
-pub(crate) fn is_deferred(group: &Group, replies: &[Reply]) -> bool {
-    replies.is_empty() && !group.is_empty()
-}
 
 /// Whether a batch that cannot be divided must wait for a later entry.
 pub(super) fn defers_whole(group: &Group, txn: &Txn<'_>) -> Result<bool, GroupError> {

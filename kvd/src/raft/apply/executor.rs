@@ -12,7 +12,6 @@ use kvd_core::command::replicated::acl::USERS_KEY;
 use kvd_core::keyspace::encoding::system_key;
 use kvd_core::keyspace::{Databases, Db, Failure, Finished, State, Txn, View};
 use kvd_core::level::{DOCUMENTS_LEVEL, OPERATIONS_LEVEL, SHARDS_LEVEL};
-use kvd_core::resp::Reply;
 use kvd_core::storage::Store;
 use kvd_core::{crash_point, search, shards, storage};
 use openraft::EntryPayload;
@@ -21,9 +20,9 @@ use tokio::time::Instant;
 use super::batch::{GroupError, prefetch, resets_time, run_group};
 pub use super::batch::{META_DELETE, META_DIGEST, META_SET};
 use super::checkpoints::replay_work;
-use super::deferral::is_deferred;
 use super::history::HistoryHash;
 use super::notify::{Authored, Notifications};
+use super::outcome::BatchOutcome;
 use super::position::Position;
 use super::precomputed::{Computed, Precomputed};
 use super::prepared::Guard;
@@ -116,14 +115,14 @@ impl Outcome {
         }
     }
 
-    /// Adds the replies of a batch, and the range of its keyspace events.
-    pub(super) fn add(&mut self, group: &Group, replies: Vec<Reply>, events: Range<usize>) {
+    /// Adds the outcome of a batch, and the range of its keyspace events.
+    pub(super) fn add(&mut self, group: &Group, batch: BatchOutcome, events: Range<usize>) {
         // The origin of a deferred batch goes on waiting.
-        self.origins.push(match is_deferred(group, &replies) {
-            true => (0, 0),
-            false => (group.origin, group.sequence),
+        self.origins.push(match batch {
+            BatchOutcome::Deferred => (0, 0),
+            _ => (group.origin, group.sequence),
         });
-        self.applied.groups.push(replies);
+        self.applied.groups.push(batch.encode());
         if let Some(author) = group.author {
             self.authored.push(Authored { author, events });
         }
@@ -358,7 +357,7 @@ impl Executor {
     pub(super) fn try_out(
         &mut self,
         entry: &Entry,
-        run: impl FnMut(&Group, &mut Txn<'_>, u64, &mut bool) -> Result<Vec<Reply>, GroupError>,
+        run: impl FnMut(&Group, &mut Txn<'_>, u64, &mut bool) -> Result<BatchOutcome, GroupError>,
     ) -> Result<(), Stop> {
         let databases = self.databases()?;
         let (base, position) = (self.store.latest(), self.position());
@@ -536,7 +535,7 @@ fn apply(
     entry: &Entry,
     txn: &mut Txn<'_>,
     progress: &mut Progress,
-    mut run: impl FnMut(&Group, &mut Txn<'_>, u64, &mut bool) -> Result<Vec<Reply>, GroupError>,
+    mut run: impl FnMut(&Group, &mut Txn<'_>, u64, &mut bool) -> Result<BatchOutcome, GroupError>,
 ) -> Result<Outcome, Stop> {
     let index = entry.log_id.index;
     let mut outcome = Outcome::new();
@@ -574,14 +573,14 @@ fn apply(
     prefetch(&groups, false, txn);
     for (ordinal, group) in groups.iter().enumerate() {
         let first_event = txn.event_count();
-        let replies = run(
+        let batch = run(
             group,
             txn,
             group_seed(stamp.seed, ordinal),
             &mut outcome.asked,
         );
-        let replies = replies.map_err(|error| error.at(index))?;
-        outcome.add(group, replies, first_event..txn.event_count());
+        let batch = batch.map_err(|error| error.at(index))?;
+        outcome.add(group, batch, first_event..txn.event_count());
     }
     progress.end_entry(txn);
     Ok(outcome)

@@ -140,12 +140,12 @@ impl Executor {
                 ordinal += 1;
                 reply
             };
-            let replies = run_group(group, txn, seed, asked, Some(&mut execute))?;
-            if group.rule() == Rule::All && replies.last().is_some_and(Reply::is_error) {
+            let outcome = run_group(group, txn, seed, asked, Some(&mut execute))?;
+            if group.rule() == Rule::All && outcome.replies().last().is_some_and(Reply::is_error) {
                 places.truncate(start);
             }
             batch += 1;
-            Ok(replies)
+            Ok(outcome)
         })?;
         Ok(places)
     }

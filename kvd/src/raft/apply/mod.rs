@@ -2,7 +2,7 @@
 
 pub(crate) mod batch;
 pub(crate) mod checkpoints;
-pub(crate) mod deferral;
+mod deferral;
 mod digests;
 pub mod executor;
 mod flusher;
@@ -10,6 +10,7 @@ pub(crate) mod history;
 pub(crate) mod inspect;
 mod jobs;
 mod notify;
+pub(crate) mod outcome;
 pub mod position;
 pub(crate) mod precomputed;
 mod prepared;

@@ -20,6 +20,7 @@ use tokio::time::Instant;
 
 use super::batch::{GroupError, known_row, prefetch, run_command, run_group};
 use super::executor::{Outcome, Progress, Stop, expiry_limit, group_seed, wants_events};
+use super::outcome::BatchOutcome;
 use super::position::Position;
 use super::precomputed::{Computed, Overlay};
 use super::prepared::{Guard, put_effects, within_once};
@@ -126,8 +127,8 @@ pub(crate) struct Base<'a> {
 struct Rewritten {
     group: Group,
     messages: Vec<Message>,
-    /// Those that applying it gives.
-    replies: Vec<Reply>,
+    /// What applying it gives.
+    outcome: BatchOutcome,
     /// The transaction is exactly as if it had been applied.
     is_exact: bool,
     /// See [`Computed::unlogged_time`].
@@ -229,7 +230,7 @@ impl Rehearsal<'_> {
             }
             is_exact &= batch.is_exact;
             unlogged_time += batch.unlogged_time;
-            outcome.add(&batch.group, batch.replies, first_event..txn.event_count());
+            outcome.add(&batch.group, batch.outcome, first_event..txn.event_count());
             prepared.groups.push(batch.group);
             prepared.messages.extend(batch.messages);
             if bytes >= self.entry_bytes || began.elapsed() >= ENTRY_TIME {
@@ -278,23 +279,30 @@ impl Rehearsal<'_> {
             rewrite.commands.command(call.args);
             run_command(call, txn)
         };
-        let mut replies = run_group(group, txn, seed, &mut asks_for_digest, Some(&mut execute))?;
-        let has_failed = group.rule() == Rule::All && replies.last().is_some_and(Reply::is_error);
+        let mut outcome = run_group(group, txn, seed, &mut asks_for_digest, Some(&mut execute))?;
+        let has_failed =
+            group.rule() == Rule::All && outcome.replies().last().is_some_and(Reply::is_error);
         if has_failed {
             rewrite.messages.clear();
         }
         // Without its scripts the batch might pass the check of its slots at apply.
-        if let [reply] = &replies[..]
-            && command::slots::is_misplaced(reply)
-        {
-            put_effects(&mut rewrite.commands, reply, &[], &[]);
+        if outcome == BatchOutcome::Misplaced {
+            put_effects(
+                &mut rewrite.commands,
+                &command::slots::misplaced(),
+                &[],
+                &[],
+            );
         }
         if group.author.is_some()
             && txn.level() >= OPERATIONS_LEVEL
             && let Some(surplus) = (rewrite.reads).and_then(|reads| reads.to_surplus(rewrite.room))
         {
             put_effects(&mut rewrite.commands, &surplus, &[], &[]);
-            if !has_failed {
+            if !has_failed
+                && let BatchOutcome::Executed(replies) | BatchOutcome::ExecutedInPart(replies) =
+                    &mut outcome
+            {
                 replies.push(surplus);
             }
         }
@@ -307,7 +315,7 @@ impl Rehearsal<'_> {
         Ok(Rewritten {
             group,
             messages: rewrite.messages,
-            replies,
+            outcome,
             is_exact: !rewrite.has_rolled_back && !asks_for_digest,
             unlogged_time: rewrite.unlogged_time,
         })

@@ -16,7 +16,7 @@ use crate::raft::entry::{Group, GroupBuilder, Rule};
 use crate::server::Host;
 use crate::server::connection::{Connection, Session, internal};
 use crate::server::host::Condition;
-use crate::server::proposed::{BatchError, Proposed};
+use crate::server::proposed::{BatchError, Extent, Proposed};
 use crate::server::request::Request;
 
 /// Whether apply may execute only the first requests of a batch; see `apply::deferral`.
@@ -35,7 +35,7 @@ impl<S: Host> Connection<S> {
                 .session
                 .propose_as(Division::Allowed, requests.iter(), watched);
             break match proposed.await {
-                Ok(replies) if (1..requests.len()).contains(&replies.len()) => {
+                Ok((Extent::Part, replies)) => {
                     let (done, protocol) = (&requests[..replies.len()], self.session.protocol);
                     self.session.count(done, &replies, started);
                     let mut replies = replies.into_iter();
@@ -44,7 +44,7 @@ impl<S: Host> Connection<S> {
                     });
                     continue;
                 }
-                Ok(replies) => replies,
+                Ok((Extent::Whole, replies)) => replies,
                 Err(BatchError::Misplaced) => {
                     Box::pin(hold.back_off()).await;
                     Box::pin(
@@ -92,8 +92,8 @@ impl<S: Host> Session<S> {
         requests: impl Iterator<Item = &'r Request> + Clone,
         watched: &Watched,
     ) -> Result<Vec<Reply>, BatchError> {
-        self.propose_as(Division::Forbidden, requests, watched)
-            .await
+        let proposed = self.propose_as(Division::Forbidden, requests, watched);
+        proposed.await.map(|(_, replies)| replies)
     }
 
     /// Returns the replies of the requests that were executed.
@@ -102,7 +102,7 @@ impl<S: Host> Session<S> {
         division: Division,
         requests: impl Iterator<Item = &'r Request> + Clone,
         watched: &Watched,
-    ) -> Result<Vec<Reply>, BatchError> {
+    ) -> Result<(Extent, Vec<Reply>), BatchError> {
         // The first request was allowed by the oldest version of the user.
         let grant = requests.clone().next().and_then(|first| first.grant);
         match self
@@ -110,7 +110,8 @@ impl<S: Host> Session<S> {
             .await
         {
             Err(BatchError::UserChanged) => {
-                Box::pin(self.retry_with_current_user(requests.collect(), watched)).await
+                let retried = self.retry_with_current_user(requests.collect(), watched);
+                Ok((Extent::Whole, Box::pin(retried).await?))
             }
             result => result,
         }
@@ -136,6 +137,7 @@ impl<S: Host> Session<S> {
             false => {
                 self.propose_once(Division::Forbidden, allowed.into_iter(), watched, None)
                     .await?
+                    .1
             }
         };
         Ok(interleave(denials, replies))
@@ -147,7 +149,7 @@ impl<S: Host> Session<S> {
         requests: impl Iterator<Item = &'r Request> + Clone,
         watched: &Watched,
         grant: Option<u64>,
-    ) -> Result<Vec<Reply>, BatchError> {
+    ) -> Result<(Extent, Vec<Reply>), BatchError> {
         let (mut group, selects) = encode(requests.clone(), watched);
         group.grant = grant;
         group.author = self.author();
@@ -162,14 +164,15 @@ impl<S: Host> Session<S> {
         let commands = group.len();
         let proposed = self.shared.host.propose(group).await;
         self.record_write(proposed.index());
-        let mut replies = match proposed {
+        let (extent, mut replies) = match proposed {
             Proposed::Executed {
+                extent,
                 replies,
                 script_reads,
                 ..
             } => {
                 self.note_script_reads(&script_reads);
-                replies
+                (extent, replies)
             }
             Proposed::Skipped { reason, .. } | Proposed::Failed(reason) => return Err(reason),
         };
@@ -182,7 +185,7 @@ impl<S: Host> Session<S> {
         if self.shared.awaited().any() && self.signal_written(requests) {
             Box::pin(self.shared.yield_to_waiters()).await;
         }
-        Ok(replies)
+        Ok((extent, replies))
     }
 
     /// Returns whether a client waits for a key that these requests have written. A follower may

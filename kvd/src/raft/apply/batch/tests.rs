@@ -13,7 +13,7 @@ use super::*;
 use crate::raft::entry::GroupBuilder;
 
 /// Everything that an entry leaves behind.
-type Effects = (Vec<Reply>, Vec<Event>, Vec<(Vec<u8>, Option<Bytes>)>);
+type Effects = (BatchOutcome, Vec<Event>, Vec<(Vec<u8>, Option<Bytes>)>);
 
 fn group(rule: Rule, commands: &[String]) -> Group {
     let mut group = GroupBuilder::new(rule);
@@ -29,7 +29,7 @@ fn apply(store: &Store, index: u64, group: &Group, separately: bool) -> Effects 
     txn.note_events();
     let interceptor: Option<Interceptor<'_>> = Some(&mut run_command);
     let interceptor = interceptor.filter(|_| separately);
-    let Ok(replies) = run_group(group, &mut txn, index, &mut false, interceptor) else {
+    let Ok(outcome) = run_group(group, &mut txn, index, &mut false, interceptor) else {
         panic!("entry {index} cannot be applied");
     };
     let finished = txn.end();
@@ -41,7 +41,7 @@ fn apply(store: &Store, index: u64, group: &Group, separately: bool) -> Effects 
         ..Mark::default()
     };
     store.apply(finished.memtable, mark).unwrap();
-    (replies, finished.events, changes)
+    (outcome, finished.events, changes)
 }
 
 /// A command on the key of one type. Sizes cross the limits of records, pages and overflow pages.
@@ -146,7 +146,8 @@ fn below_level_7_once_stores_the_errors_that_older_members_store() {
     let mut txn = Txn::new(&base, 1, 1000, 0, Limits::default()).unwrap();
     txn.set_level(6);
     let mut run = |line: String| {
-        let Ok(mut replies) = run_group(&group(Rule::Each, &[line]), &mut txn, 0, &mut false, None)
+        let Ok(BatchOutcome::Executed(mut replies)) =
+            run_group(&group(Rule::Each, &[line]), &mut txn, 0, &mut false, None)
         else {
             panic!("the entry cannot be applied");
         };
@@ -197,7 +198,8 @@ fn only_writes_to_documents_wait_once_an_entry_has_done_its_indexing() {
         if is_divisible {
             group.set_divisible();
         }
-        run_group(&group, &mut txn, 0, &mut false, None).map_or(usize::MAX, |done| done.len())
+        run_group(&group, &mut txn, 0, &mut false, None)
+            .map_or(usize::MAX, |done| done.replies().len())
     };
     assert_eq!(
         executed("HSET d:1 n 2; INCR c; HSET d:1 n 3; INCR c", true),
