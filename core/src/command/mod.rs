@@ -106,15 +106,10 @@ fn too_large(what: What, limit: u64) -> Reply {
     }
 }
 
-/// Adds the name of the setting to an error about a size that `max-entry-bytes` has limited.
-pub fn name_size_setting(reply: Reply, limits: &Limits) -> Reply {
-    let is_limited = |text: &str| {
-        let starts = ["ERR value", "ERR key", "ERR all users together"];
-        starts.iter().any(|start| text.starts_with(start))
-            && text.ends_with(&format!(" longer than {} bytes", limits.value_bytes_max))
-    };
+/// Adds the name of the setting to an error, if `max-entry-bytes` has set the `exceeded` limit.
+fn name_size_setting(reply: Reply, exceeded: Option<u64>, limits: &Limits) -> Reply {
     match reply {
-        Reply::Error(text) if is_limited(&text) => {
+        Reply::Error(text) if exceeded == Some(limits.value_bytes_max) => {
             Reply::error(format!("{text} (max-entry-bytes)"))
         }
         other => other,
@@ -158,24 +153,32 @@ pub fn validate_queued(spec: &Spec, args: &[&[u8]], limits: &Limits) -> Result<(
     if !spec.accepts(args.len()) {
         return Err(args::wrong_arity(spec));
     }
-    if spec.is_write() {
-        check_sizes(spec, args, limits)?;
-    }
-    Ok(())
+    oversized(spec, args, limits).map_or(Ok(()), |(what, limit)| Err(too_large(what, limit)))
 }
 
-fn check_sizes(spec: &Spec, args: &[&[u8]], limits: &Limits) -> Result<(), Reply> {
-    let longer_than = |limit: u64| move |arg: &&[u8]| arg.len() as u64 > limit;
-    if spec
-        .keys_of(args)
-        .any(|key| longer_than(limits.key_bytes_max)(&key))
-    {
-        return Err(too_large(What::Key, limits.key_bytes_max));
+/// The error for a client, with the name of the setting, if [`validate`] refuses a size.
+pub fn size_error(spec: &Spec, args: &[&[u8]], limits: &Limits) -> Option<Reply> {
+    let (what, limit) = spec
+        .accepts(args.len())
+        .then(|| oversized(spec, args, limits))??;
+    Some(name_size_setting(
+        too_large(what, limit),
+        Some(limit),
+        limits,
+    ))
+}
+
+/// The limit that an argument of a write exceeds.
+fn oversized(spec: &Spec, args: &[&[u8]], limits: &Limits) -> Option<(What, u64)> {
+    let (key_max, value_max) = (limits.key_bytes_max, limits.value_bytes_max);
+    if !spec.is_write() {
+        return None;
     }
-    if args.iter().any(longer_than(limits.value_bytes_max)) {
-        return Err(too_large(What::Value, limits.value_bytes_max));
+    if spec.keys_of(args).any(|key| key.len() as u64 > key_max) {
+        return Some((What::Key, key_max));
     }
-    Ok(())
+    let has_long_value = args.iter().any(|arg| arg.len() as u64 > value_max);
+    has_long_value.then_some((What::Value, value_max))
 }
 
 /// Runs a read-only command. An error reply is an `Ok`; `Err` means that the local engine failed.
@@ -255,6 +258,7 @@ pub fn run_write(spec: &Spec, call: &Call<'_>, txn: &mut Txn<'_>) -> Result<Repl
         return Err(error);
     }
     let savepoint = txn.savepoint();
+    txn.exceeded_limit.set(None);
     let run = || {
         let reply = function(call, txn)?;
         search::follow(txn)?;
@@ -269,7 +273,7 @@ pub fn run_write(spec: &Spec, call: &Call<'_>, txn: &mut Txn<'_>) -> Result<Repl
         Err(Failure::Answer(reply)) => {
             txn.rollback(savepoint);
             Ok(match txn.level() >= crate::level::REDIS_8_LEVEL {
-                true => name_size_setting(reply, txn.limits()),
+                true => name_size_setting(reply, txn.exceeded_limit.take(), txn.limits()),
                 false => reply,
             })
         }

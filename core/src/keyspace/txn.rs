@@ -10,6 +10,8 @@ mod records;
 mod run;
 mod slots;
 
+use std::cell::Cell;
+
 use bytes::Bytes;
 
 pub use self::long_savepoint::LongSavepoint;
@@ -76,6 +78,9 @@ pub struct Txn<'a> {
     touched: Vec<(Db, Box<[u8]>)>,
     /// See [`Self::limit_indexing`].
     indexing_room: usize,
+    /// The size limit at which the running command has failed, in bytes. The released
+    /// `command::Failure` can carry only the error's text.
+    pub(crate) exceeded_limit: Cell<Option<u64>>,
 }
 
 /// A position that a [`Txn`] can roll back to, within one entry.
@@ -186,6 +191,7 @@ impl<'a> Txn<'a> {
             resumed_expiry: false,
             touched: Vec::new(),
             indexing_room: usize::MAX,
+            exceeded_limit: Cell::new(None),
         }
     }
 
@@ -488,12 +494,13 @@ impl<'a> Txn<'a> {
         }
     }
 
-    pub(super) fn check(&self, what: What, bytes: usize) -> Result<(), Failure> {
+    pub(crate) fn check(&self, what: What, bytes: usize) -> Result<(), Failure> {
         let limit = match what {
             What::Key => self.limits.key_bytes_max,
             What::Value => self.limits.value_bytes_max,
         };
         if bytes as u64 > limit {
+            self.exceeded_limit.set(Some(limit));
             return Err(Failure::TooLarge { what, limit });
         }
         Ok(())

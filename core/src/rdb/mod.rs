@@ -88,6 +88,16 @@ pub enum Error {
     Io(#[from] io::Error),
 }
 
+impl Error {
+    /// The size limit of a key or value that was exceeded, in bytes.
+    pub(crate) fn exceeded_limit(&self) -> Option<u64> {
+        match self {
+            Error::Keyspace(keyspace::Failure::TooLarge { limit, .. }) => Some(*limit),
+            _ => None,
+        }
+    }
+}
+
 pub type Result<T> = std::result::Result<T, Error>;
 
 /// A part of a collection. Decoding checks each alone; the visitor checks that they fit together.

@@ -116,7 +116,7 @@ impl Execution<'_, '_> {
             return Err(read_only());
         };
         command::validate(spec, call.args, txn.limits())
-            .map_err(|reply| command::name_size_setting(reply, txn.limits()))?;
+            .map_err(|reply| command::size_error(spec, call.args, txn.limits()).unwrap_or(reply))?;
         let required = command::required_level(spec, call.args);
         if required > txn.level() {
             return Err(command::needs_level(required).into());

@@ -102,3 +102,16 @@ proptest! {
     }
 
 }
+
+#[test]
+fn only_the_size_errors_of_max_entry_bytes_name_it() {
+    let mut client = TestClient::at_level(crate::level::REDIS_8_LEVEL);
+    (client.limits.key_bytes_max, client.limits.value_bytes_max) = (2, 9);
+    let named = Reply::error("ERR value is longer than 9 bytes (max-entry-bytes)");
+    assert_eq!(client.run("SET k 0123456789"), named);
+    for body in [&b"\x00\x0a0123456789"[..], b"\x02\x01\x0a0123456789"] {
+        assert_eq!(restore(&mut client, &seal(body.into(), 9)), named);
+    }
+    let plain = Reply::error("ERR key is longer than 2 bytes");
+    assert_eq!(client.run("SET key v"), plain);
+}

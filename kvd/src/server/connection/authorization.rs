@@ -144,7 +144,7 @@ impl<S: Host> Session<S> {
             None => command::validate,
         };
         validate(spec, args, &limits)
-            .map_err(|reply| command::name_size_setting(reply, &limits))?;
+            .map_err(|reply| command::size_error(spec, args, &limits).unwrap_or(reply))?;
         if self.transaction.is_some() && spec.has(Flags::NO_MULTI) {
             return Err(Reply::error("ERR Command not allowed inside a transaction"));
         }

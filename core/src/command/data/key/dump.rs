@@ -142,9 +142,10 @@ impl Value {
         };
         let mut input = Input::new(&mut rest, bounds);
         input.level = txn.level();
+        let note = |error: &rdb::Error| txn.exceeded_limit.set(error.exceeded_limit());
         if is_string {
             // Strings are the same in every version.
-            let string = input.string()?;
+            let string = input.string().inspect_err(note)?;
             if has_types && string.len() > payload.len() {
                 ResultSize::new(1, (string.len() - payload.len()) as u64)?.charge(txn)?;
             }
@@ -154,17 +155,13 @@ impl Value {
             return Err(rdb::Error::Unsupported("only strings can be restored".into()).into());
         }
         if number == rdb::MODULE && txn.level() >= DOCUMENTS_LEVEL {
-            let text = rdb::document::read(&mut input)?;
+            let text = rdb::document::read(&mut input).inspect_err(note)?;
             rdb::ensure(rest.is_empty())?;
             ResultSize::new(1, text.len().saturating_sub(payload.len()) as u64)?.charge(txn)?;
             return Ok(Value::Document(text));
         }
-        let (edit, size) = rdb::load(
-            &txn.view(),
-            key,
-            Encoding::of(number, version, txn.level())?,
-            &mut input,
-        )?;
+        let encoding = Encoding::of(number, version, txn.level())?;
+        let (edit, size) = rdb::load(&txn.view(), key, encoding, &mut input).inspect_err(note)?;
         // Ignoring bytes that are left over could lose elements.
         if !rest.is_empty() {
             return Err(rdb::Error::Malformed.into());

@@ -190,6 +190,7 @@ fn set_user(call: &Call<'_>, txn: &mut Txn<'_>) -> Result<Reply, Failure> {
         USERS_BYTES_MAX.min(txn.limits().value_bytes_max),
     );
     if changed.len() as u64 > limit {
+        txn.exceeded_limit.set(Some(limit));
         return Err(Reply::error(format!(
             "ERR all users together are longer than {limit} bytes"
         ))

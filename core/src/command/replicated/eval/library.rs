@@ -11,7 +11,7 @@ use bytes::{Buf as _, Bytes};
 use super::{Catalog, damaged};
 use crate::command::Failure;
 use crate::keyspace::libraries::CODE;
-use crate::keyspace::{self, View, What};
+use crate::keyspace::{View, What};
 use crate::resp::Reply;
 
 /// Begins the name of the system value that describes a library.
@@ -191,14 +191,8 @@ impl Catalog<'_, '_> {
             }
             self.set(&owner_key(&function.name), Some(&owner));
         }
-        let limit = self.txn.limits().value_bytes_max;
-        if functions.len().max(code.len()) as u64 > limit {
-            return Err(keyspace::Failure::TooLarge {
-                what: What::Value,
-                limit,
-            }
-            .into());
-        }
+        self.txn
+            .check(What::Value, functions.len().max(code.len()))?;
         self.set(&[LIBRARY_PREFIX, &library.name].concat(), Some(&functions));
         self.set(&[CODE, &library.name].concat(), Some(code));
         Ok(())

@@ -23,6 +23,9 @@ pub(super) fn store_all(records: &[u8], txn: &mut Txn<'_>) -> Result<(), Failure
             rdb::ensure(head.kind != Kind::Json || txn.level() >= DOCUMENTS_LEVEL)?;
             check_owned(ownership.as_ref(), head.name)?;
             store(&head, &mut reader, txn).map_err(|error| {
+                // As released, an error with an offset or a command does not name the setting.
+                let exceeded = error.exceeded_limit().filter(|_| head.offset.is_none());
+                txn.exceeded_limit.set(exceeded);
                 let offset = head.offset.map(|offset| format!("offset {offset}, "));
                 let (offset, key) = (offset.unwrap_or_default(), quoted(head.name));
                 located(
@@ -91,6 +94,7 @@ pub(super) fn changes(records: &[u8], mut seed: u64, txn: &mut Txn<'_>) -> Resul
                     }
                 }
                 contained(&IMPORT, || replica::execute(&args, txn))
+                    .inspect_err(|_| txn.exceeded_limit.set(None))
                     .map_err(|failure| located(failure, &command_named(db.number().into(), &args)))
             })?,
         }
