@@ -184,13 +184,7 @@ impl Node {
     ///
     /// `CLUSTERDOWN` when no leader confirms in time, `LOADING`, `NOCLUSTER`.
     pub async fn read(&self, level: ReadLevel, after: u64) -> Result<Reading, Reply> {
-        let reading = self.serving()?.barrier.read(level, after).await;
-        reading.map_err(|error| match level {
-            ReadLevel::Linearizable if error == outcome::cluster_down() => {
-                outcome::no_read_quorum()
-            }
-            _ => error,
-        })
+        self.serving()?.barrier.read(level, after).await
     }
 
     /// Waits until a majority confirms a leader, or this node belongs to no cluster.

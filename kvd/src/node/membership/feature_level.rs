@@ -17,7 +17,7 @@ use kvd_core::{command, storage};
 use tokio::time::{sleep, timeout};
 
 use super::Membership;
-use crate::config::{ReadLevel, Values};
+use crate::config::Values;
 use crate::env::Watched as _;
 use crate::node::core::{Core, Leadership};
 use crate::node::read::Barrier;
@@ -98,7 +98,7 @@ impl Levels {
     ) -> Result<(), Reply> {
         let reached = || self.core.feature_level() >= required;
         if !reached() {
-            self.barrier.read(ReadLevel::Linearizable, 0).await?;
+            self.barrier.pass().await?;
         }
         if reached() {
             return Ok(());

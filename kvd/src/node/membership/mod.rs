@@ -22,7 +22,7 @@ use tokio::time::{Instant, sleep, timeout_at};
 use super::core::{AskError, Core, Leadership};
 use super::peer::{Request, Response};
 use super::read::Barrier;
-use super::types::{JoinRequest, ReadLevel};
+use super::types::JoinRequest;
 use super::users::Users;
 use super::write::Proposer;
 use crate::outcome::{self, Fate};
@@ -173,7 +173,7 @@ impl Membership {
     pub(super) async fn leave(&self, name: String) -> Reply {
         let meant = self.find(&name);
         // This node may not have applied an acknowledged change yet.
-        if let Err(down) = self.barrier.read(ReadLevel::Linearizable, 0).await {
+        if let Err(down) = self.barrier.pass().await {
             return down;
         }
         match (meant, self.find(&name)) {

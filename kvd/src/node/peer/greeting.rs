@@ -13,7 +13,6 @@ use tokio::time::{Instant, sleep};
 use super::{Request, Response};
 use crate::node::core::Core;
 use crate::node::read::Barrier;
-use crate::node::types::ReadLevel;
 use crate::raft::{Member, NodeId};
 
 /// A member that answered slowly or not at all is greeted again after this time.
@@ -133,7 +132,7 @@ impl Greeter {
         // every acknowledged change.
         if unknown
             && was_member
-            && self.barrier.read(ReadLevel::Linearizable, 0).await.is_ok()
+            && self.barrier.pass().await.is_ok()
             && !self.core.machine.position().has_member(from)
         {
             return Response::Removed;

@@ -110,14 +110,11 @@ impl Barrier {
         }
     }
 
-    /// Refuses the readers that have waited for `hold`.
-    fn refuse(&self, readers: Vec<Reader>, hold: Duration) {
+    /// Refuses the readers that have waited for `hold`, by dropping them.
+    fn refuse(&self, mut readers: Vec<Reader>, hold: Duration) {
         let now = Instant::now();
-        let (late, others): (Vec<_>, Vec<_>) = readers
-            .into_iter()
-            .partition(|reader| now >= reader.since + hold);
-        self.push(others);
-        give(late, &Err(outcome::cluster_down()));
+        readers.retain(|reader| now < reader.since + hold);
+        self.push(readers);
     }
 }
 
@@ -136,12 +133,17 @@ impl Barrier {
     /// A consistent view at the freshness of `level` that includes at least entry `after`.
     pub(super) async fn read(&self, level: ReadLevel, after: u64) -> Result<Reading, Reply> {
         match level {
-            ReadLevel::Linearizable => self.read_linearizable().await,
+            ReadLevel::Linearizable => self.read_linearizable(outcome::no_read_quorum).await,
             ReadLevel::Local => self.read_local(after).await,
         }
     }
 
-    async fn read_linearizable(&self) -> Result<Reading, Reply> {
+    /// A linearizable view for the node's own work, where READONLY is no remedy.
+    pub(super) async fn pass(&self) -> Result<Reading, Reply> {
+        self.read_linearizable(outcome::cluster_down).await
+    }
+
+    async fn read_linearizable(&self, no_quorum: fn() -> Reply) -> Result<Reading, Reply> {
         // The barrier's task may be blocked too.
         while let Some(hang) = self.core.vitals.hang().filter(|hang| hang.sidelined) {
             if hang.has_blocked_for(self.core.settings.hold) {
@@ -152,14 +154,14 @@ impl Barrier {
         if let Some(point) = self.point_alone().await {
             let deadline = Instant::now() + self.core.settings.hold;
             let applied = self.core.readable(point.index, deadline).await;
-            applied.ok_or_else(outcome::cluster_down)?;
+            applied.ok_or_else(no_quorum)?;
             return self.reading(point.time_ms);
         }
         let (done, wait) = oneshot::channel();
         let since = Instant::now();
         self.push([Reader { since, done }]);
         // The barrier task enforces the timeout.
-        wait.await.unwrap_or_else(|_| Err(outcome::cluster_down()))
+        wait.await.unwrap_or_else(|_| Err(no_quorum()))
     }
 
     async fn read_local(&self, after: u64) -> Result<Reading, Reply> {

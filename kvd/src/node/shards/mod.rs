@@ -34,7 +34,6 @@ use super::core::{Core, Leadership};
 use super::membership::feature_level::Levels;
 use super::peer::client_addrs::ClientAddrs;
 use super::read::Barrier;
-use super::types::ReadLevel;
 use super::write::Proposer;
 use crate::access::Access;
 use crate::raft::apply::batch::META_SHARD;
@@ -129,7 +128,7 @@ impl ShardNode {
     /// Waits until this node has applied every acknowledged entry. Returns the leader's time.
     async fn catch_up(&self) -> Outcome<u64> {
         let core = &self.core;
-        let reading = self.barrier.read(ReadLevel::Linearizable, 0).await?;
+        let reading = self.barrier.pass().await?;
         // The table follows the state by a moment.
         let index = reading.index();
         let time_ms = reading.now_ms();

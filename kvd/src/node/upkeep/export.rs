@@ -19,7 +19,6 @@ use crate::env::Lane;
 use crate::node::core::Core;
 use crate::node::disk::DiskGuard;
 use crate::node::read::Barrier;
-use crate::node::types::ReadLevel;
 use crate::raft::apply::position::Position;
 use crate::raft::snapshot::spool::{SnapshotSource as _, Spool};
 
@@ -45,7 +44,7 @@ impl Exporter {
 
     /// Writes a snapshot with every write acknowledged so far, and returns it with its last index.
     pub(in crate::node) async fn backup(&self) -> Result<(u64, Spool), Reply> {
-        drop(self.barrier.read(ReadLevel::Linearizable, 0).await?);
+        drop(self.barrier.pass().await?);
         let (meta, spool) = self.core.machine.spool().await.map_err(|error| {
             tracing::error!(%error, "a backup could not be written");
             Reply::error(format!("ERR the backup could not be written: {error}"))
@@ -83,7 +82,7 @@ impl Exporter {
         write: impl FnOnce(&Store, &mut dyn Write) -> io::Result<T> + Send + 'static,
     ) -> Result<(T, Spool), Reply> {
         let core = self.core.clone();
-        drop(self.barrier.read(ReadLevel::Linearizable, 0).await?);
+        drop(self.barrier.pass().await?);
         let waiting = Arc::new(());
         let (caller, disk) = (Arc::downgrade(&waiting), self.core.disk.clone());
         let job = move || {

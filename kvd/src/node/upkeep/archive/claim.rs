@@ -9,7 +9,6 @@ use super::log::{POLL, RETRY};
 use super::{Archiver, Cursor, Destination, Progress, TimelineId};
 use crate::archive::piece::Piece;
 use crate::archive::{Claim, Folder, Judge, Listing, Source, Store};
-use crate::node::types::ReadLevel;
 use crate::raft::apply::position::Position;
 
 /// The most that is read at once, because a read delays appends.
@@ -93,7 +92,7 @@ impl Archiver {
         store: &Arc<Store>,
         compare: impl FnOnce(&mut Judge<'_>) -> io::Result<T> + Send + 'static,
     ) -> io::Result<T> {
-        while (self.barrier.read(ReadLevel::Linearizable, 0).await).is_err() {
+        while self.barrier.pass().await.is_err() {
             sleep(POLL).await;
         }
         let (store, inner) = (store.clone(), self.inner_hashes.clone());
