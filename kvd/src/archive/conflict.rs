@@ -7,7 +7,7 @@ use openraft::EntryPayload;
 use super::piece::Piece;
 use super::{Point, Store, Timeline};
 use crate::raft::Entry;
-use crate::raft::apply::history::entry_hash;
+use crate::raft::apply::entries::history::entry_hash;
 
 /// Two pieces that differ at one entry. Nothing tells which later pieces belong to which of them.
 #[derive(Debug, Clone, Copy)]

@@ -9,7 +9,7 @@ use super::piece::{Kind, Piece};
 use super::trace::ancestry;
 use super::{Moment, Point, Store, Timeline};
 use crate::raft::Entry;
-use crate::raft::apply::history::entry_hash;
+use crate::raft::apply::entries::history::entry_hash;
 
 /// The place where one timeline became several. Nothing tells an original from its copy, so none of
 /// them keeps the old id.

@@ -9,8 +9,8 @@ use super::Store;
 use super::folder::Folder;
 use super::store::{Fill, Object};
 use crate::raft::Entry;
-use crate::raft::apply::history::HistoryHash;
-use crate::raft::apply::inspect::time_after;
+use crate::raft::apply::entries::history::HistoryHash;
+use crate::raft::apply::entries::inspect::time_after;
 use crate::raft::codec::{self, Reader};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]

@@ -11,8 +11,8 @@ use super::conflict::may_follow;
 use super::piece::{Kind, Piece, damaged, is_damage};
 use super::{Archive, Error, Moment, Point, Target, Timeline};
 use crate::progress::Bars;
-use crate::raft::apply::history::HistoryHash;
-use crate::raft::apply::inspect::first_batches;
+use crate::raft::apply::entries::history::HistoryHash;
+use crate::raft::apply::entries::inspect::first_batches;
 use crate::raft::apply::position::Position;
 use crate::raft::{Entry, entry};
 

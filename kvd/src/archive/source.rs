@@ -9,8 +9,8 @@ use openraft::EntryPayload;
 use super::piece::{Kind, Piece, put_entry};
 use super::{Folder, Store};
 use crate::raft::Entry;
-use crate::raft::apply::history::{HistoryHash, Span, entry_hash};
-use crate::raft::apply::inspect::time_after;
+use crate::raft::apply::entries::history::{HistoryHash, Span, entry_hash};
+use crate::raft::apply::entries::inspect::time_after;
 
 /// A piece ends after this many bytes of entries.
 pub(crate) const PIECE_BYTES: usize = 8 << 20;

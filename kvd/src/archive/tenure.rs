@@ -13,7 +13,7 @@ use kvd_core::shards::{Map, Shard, ShardId, ShardState, Step};
 use super::piece::{Piece, is_damage};
 use super::{Archive, Point, Timeline};
 use crate::progress::Bars;
-use crate::raft::apply::inspect::shard_steps;
+use crate::raft::apply::entries::inspect::shard_steps;
 
 /// The time of something that the archive does not show to have happened.
 pub(super) const NEVER: u64 = u64::MAX;

@@ -7,7 +7,7 @@ use std::sync::Mutex;
 use super::folder::{Departure, Folder, Listing, newest_first};
 use super::piece::{Kind, Piece};
 use super::{Store, Timeline};
-use crate::raft::apply::history::HistoryHash;
+use crate::raft::apply::entries::history::HistoryHash;
 
 /// The hashes at entries within log pieces. Only reading the piece gives them, which a base and
 /// every overlap need once.

@@ -3,7 +3,7 @@
 use kvd_core::keyspace::State;
 
 use crate::raft::Entry;
-use crate::raft::apply::executor::{Executor, Stop};
+use crate::raft::apply::entries::executor::{Executor, Stop};
 
 /// Entries to apply on top of an assumed state.
 pub struct Speculation {

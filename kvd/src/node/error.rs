@@ -6,7 +6,7 @@ use kvd_core::storage;
 
 use crate::data_dir::DataDirError;
 use crate::exit_code::{CONFIG, IO, PANIC, of_data_dir, of_engine};
-use crate::raft::apply::executor::Stop;
+use crate::raft::apply::entries::executor::Stop;
 use crate::raft::log::{self, OpenError};
 
 /// Why a node could not start.

@@ -63,7 +63,7 @@ use crate::metrics::status::{ClusterStatus, Hang};
 use crate::metrics::timing::Histogram;
 use crate::outcome;
 use crate::push::Audience;
-use crate::raft::apply::outcome::AppliedBatch;
+use crate::raft::apply::entries::outcome::AppliedBatch;
 use crate::raft::entry::Group;
 use crate::raft::snapshot::spool::Spool;
 use crate::raft::{Member, NodeId};

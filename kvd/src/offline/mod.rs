@@ -29,7 +29,7 @@ pub use self::repair::{Repaired, applied_index, drop_from, drop_tail};
 pub use self::verify::{DataReport, Saved, save_snapshot, verify_data, write_snapshot};
 use crate::data_dir::{DataDir, DataDirError, Stage};
 use crate::node::OpenEngine;
-use crate::raft::apply::executor::{Executor, Stop};
+use crate::raft::apply::entries::executor::{Executor, Stop};
 use crate::raft::apply::position::Position;
 use crate::raft::apply::state_machine;
 use crate::raft::snapshot::SnapshotDir;

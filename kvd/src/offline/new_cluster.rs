@@ -13,7 +13,7 @@ use crate::data_dir::{Addresses, Birth, DataDir, Stage, new_ids};
 use crate::env::Random;
 use crate::node::{JOIN_INTENTS, OpenEngine};
 use crate::progress::{self, Bars};
-use crate::raft::apply::executor::META_DELETE;
+use crate::raft::apply::entries::executor::META_DELETE;
 use crate::raft::entry::{self, GroupBuilder, Stamp};
 use crate::raft::log::{self, Contents, JournalState, RestartError};
 use crate::raft::{Entry, Member, NodeId, Proposal, Vote, log_id, snapshot};

@@ -54,7 +54,7 @@ const FLAG_CALLER: u8 = 32;
 /// A forwarded batch names the user that allowed it. Sent from feature level 5 on, and never logged.
 const FLAG_GRANT: u8 = 64;
 
-/// Apply may stop between the batch's commands; see `apply::deferral`. Written from feature level 10 on.
+/// Apply may stop between the batch's commands; see `apply::entries::deferral`. Written from feature level 10 on.
 const FLAG_DIVISIBLE: u8 = 128;
 
 /// The flags that only announce a field.
@@ -173,7 +173,7 @@ pub struct Group {
     /// The database that the batch starts in.
     pub(crate) db: Db,
     /// A random number by which the node of a client that tracks with NOLOOP recognizes its writes.
-    /// Other tracking clients send 0 with their scripts; see `apply::prepared`.
+    /// Other tracking clients send 0 with their scripts; see `apply::scripts::prepared`.
     pub(crate) author: Option<u64>,
     /// The client whose permissions limit the scripts, until the leader has run them.
     pub(crate) caller: Option<Arc<Caller>>,

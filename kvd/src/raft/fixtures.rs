@@ -7,7 +7,7 @@ use kvd_core::keyspace::Limits;
 use kvd_core::storage::{MemoryEngine, Store};
 use openraft::EntryPayload;
 
-use super::apply::executor::Executor;
+use super::apply::entries::executor::Executor;
 use super::entry::{self, Group, GroupBuilder, Rule, Stamp};
 use super::log::{FileJournal, Journal, LogStore};
 use super::{Entry, Proposal, log_id};

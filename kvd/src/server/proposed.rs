@@ -7,7 +7,7 @@ use kvd_core::resp::Reply;
 use crate::node::{Node, Written};
 use crate::outcome;
 use crate::push::ScriptReads;
-use crate::raft::apply::outcome::{AppliedBatch, BatchOutcome, BatchShape};
+use crate::raft::apply::entries::outcome::{AppliedBatch, BatchOutcome, BatchShape};
 use crate::raft::entry::Group;
 
 /// The outcome of a proposal.
@@ -86,7 +86,7 @@ impl Proposed {
             // The host should have proposed it again.
             BatchOutcome::Deferred => return skipped(Reply::error("ERR internal error").into()),
         };
-        // A surplus reply says what the scripts have read; see `raft::apply::prepared`.
+        // A surplus reply says what the scripts have read; see `raft::apply::scripts::prepared`.
         let script_reads = ScriptReads::from_surplus(replies.get(commands));
         replies.truncate(commands);
         Proposed::Executed {

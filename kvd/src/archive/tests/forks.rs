@@ -12,8 +12,8 @@ use crate::archive::piece::{Kind, Piece};
 use crate::archive::*;
 use crate::env::Random;
 use crate::progress::hidden;
-use crate::raft::apply::executor::Executor;
-use crate::raft::apply::history::HistoryHash;
+use crate::raft::apply::entries::executor::Executor;
+use crate::raft::apply::entries::history::HistoryHash;
 use crate::raft::apply::position::Position;
 use crate::raft::codec::Payload;
 use crate::raft::entry::{self, Group, Stamp};
@@ -172,7 +172,7 @@ impl World {
         }
         while leader.next <= last {
             let earlier = &cluster.entries[..leader.next as usize];
-            let time_after = crate::raft::apply::inspect::time_after;
+            let time_after = crate::raft::apply::entries::inspect::time_after;
             let time_ms = earlier.iter().fold(0, |ms, entry| time_after(entry, ms));
             let source = cluster.source();
             let (piece, body) = source

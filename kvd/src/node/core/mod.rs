@@ -32,7 +32,7 @@ use super::timeouts::peer_timeout;
 use crate::config::Values;
 use crate::env::{Env, Watched as _};
 use crate::exit_code;
-use crate::raft::apply::rehearsal::batch_time;
+use crate::raft::apply::scripts::rehearsal::batch_time;
 use crate::raft::apply::state_machine::{Progress, StateMachine};
 use crate::raft::log::LogStore;
 use crate::raft::transport::{CallError, RaftSlot, RequestClient};

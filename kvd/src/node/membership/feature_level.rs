@@ -23,7 +23,7 @@ use crate::node::core::{Core, Leadership};
 use crate::node::read::Barrier;
 use crate::node::write::Proposer;
 use crate::raft::NodeId;
-use crate::raft::apply::batch::logged_row;
+use crate::raft::apply::entries::batch::logged_row;
 use crate::raft::entry::Group;
 
 /// How often members are asked for their offers, while the level can still rise.

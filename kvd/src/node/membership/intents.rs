@@ -13,7 +13,7 @@ use crate::env;
 use crate::env::Watched as _;
 use crate::node::core::Leadership;
 use crate::node::types::{JoinRequest, Reading};
-use crate::raft::apply::executor::META_DELETE;
+use crate::raft::apply::entries::executor::META_DELETE;
 use crate::raft::entry::GroupBuilder;
 
 /// How often the leader resumes pending JOINs.

@@ -15,7 +15,7 @@ use crate::env;
 use crate::node::core::{AskError, CAUGHT_UP_LAG_MAX};
 use crate::node::peer::{Request, Response};
 use crate::node::types::JoinRequest;
-use crate::raft::apply::executor::META_SET;
+use crate::raft::apply::entries::executor::META_SET;
 use crate::raft::entry::GroupBuilder;
 use crate::raft::transport::{CallError, RefusalCode};
 use crate::raft::{Member, NodeId, TypeConfig};

@@ -12,7 +12,7 @@ use tokio::time::{Instant, sleep, timeout};
 use crate::node::core::Core;
 use crate::node::peer::{Request, Response};
 use crate::node::write::Proposer;
-use crate::raft::apply::executor::META_DIGEST;
+use crate::raft::apply::entries::executor::META_DIGEST;
 use crate::raft::entry::GroupBuilder;
 use crate::raft::{Member, NodeId};
 

@@ -36,7 +36,7 @@ use super::peer::client_addrs::ClientAddrs;
 use super::read::Barrier;
 use super::write::Proposer;
 use crate::access::Access;
-use crate::raft::apply::batch::META_SHARD;
+use crate::raft::apply::entries::batch::META_SHARD;
 use crate::raft::apply::position::Position;
 use crate::raft::entry::GroupBuilder;
 use crate::routing::{Routing, Table};

@@ -15,7 +15,7 @@ use crate::env::Watched as _;
 use crate::node::core::{Core, Leadership};
 use crate::node::membership::feature_level::Levels;
 use crate::node::write::Proposer;
-use crate::raft::apply::batch::{META_INDEX, META_RESET_TIME};
+use crate::raft::apply::entries::batch::{META_INDEX, META_RESET_TIME};
 use crate::raft::apply::state_machine::Progress;
 use crate::raft::entry::GroupBuilder;
 use crate::{env, outcome};

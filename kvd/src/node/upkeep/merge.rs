@@ -8,7 +8,7 @@ use kvd_core::storage::DeltaLimits;
 use tokio::time::{Instant, sleep};
 
 use crate::node::disk::DiskGuard;
-use crate::raft::apply::checkpoints::{LIMITED_CHANGES, UNSYNCED_MIN};
+use crate::raft::apply::checkpoints::schedule::{LIMITED_CHANGES, UNSYNCED_MIN};
 use crate::raft::apply::state_machine::StateMachine;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);

@@ -19,8 +19,8 @@ use crate::node::core::{AskError, Leadership};
 use crate::node::peer::{Request, Response};
 use crate::node::types::Written;
 use crate::node::write::Proposer;
-use crate::raft::apply::outcome::AppliedBatch;
-use crate::raft::apply::rehearsal::has_scripts;
+use crate::raft::apply::entries::outcome::AppliedBatch;
+use crate::raft::apply::scripts::rehearsal::has_scripts;
 use crate::raft::entry::Group;
 use crate::raft::{Member, NodeId};
 

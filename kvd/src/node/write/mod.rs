@@ -11,7 +11,7 @@
 //!
 //! A batch is done if its entry was applied here or answered by the leader. It may be proposed
 //! again only if it was refused before the append, or if apply found it void or deferred it (see
-//! `apply::outcome`). Any other outcome is unknown and never retried.
+//! `apply::entries::outcome`). Any other outcome is unknown and never retried.
 
 mod deadlines;
 mod forward;
@@ -47,8 +47,8 @@ use super::peer::publish::Publisher;
 use super::setup::NodeMetrics;
 use super::time::Timekeeper;
 use crate::access::Access;
-use crate::raft::apply::batch::resets_time;
-use crate::raft::apply::outcome::{AppliedBatch, BatchOutcome, EntryOutcome};
+use crate::raft::apply::entries::batch::resets_time;
+use crate::raft::apply::entries::outcome::{AppliedBatch, BatchOutcome, EntryOutcome};
 use crate::raft::entry::{Group, GroupBuilder, Stamp};
 use crate::raft::{Proposal, ReplySlot, TypeConfig, entry};
 use crate::{env, outcome};

@@ -10,8 +10,8 @@ use tokio::time::Instant;
 
 use crate::env::Watched as _;
 use crate::node::write::Proposer;
-use crate::raft::apply::precomputed::Overlay;
-use crate::raft::apply::rehearsal::has_scripts;
+use crate::raft::apply::scripts::precomputed::Overlay;
+use crate::raft::apply::scripts::rehearsal::has_scripts;
 use crate::raft::types::LogId;
 
 /// An appended entry whose result is known.

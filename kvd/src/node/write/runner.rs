@@ -12,9 +12,9 @@ use crate::access::Access;
 use crate::env;
 use crate::node::core::Core;
 use crate::push::Audience;
-use crate::raft::apply::executor::Stop;
-use crate::raft::apply::precomputed::Overlay;
-use crate::raft::apply::rehearsal::{Base, Control, Prepared, Rehearsal};
+use crate::raft::apply::entries::executor::Stop;
+use crate::raft::apply::scripts::precomputed::Overlay;
+use crate::raft::apply::scripts::rehearsal::{Base, Control, Prepared, Rehearsal};
 use crate::raft::entry::{Group, Stamp};
 use crate::scripting::{Allowance, ScriptContext, Scripts};
 

@@ -18,9 +18,9 @@ use super::{Job, Outcome, Turn, acquire, reject};
 use crate::env::Watched as _;
 use crate::node::core::Leadership;
 use crate::node::write::Proposer;
-use crate::raft::apply::batch::resets_time;
-use crate::raft::apply::executor::Stop;
-use crate::raft::apply::rehearsal::{Control, Prepared, has_scripts};
+use crate::raft::apply::entries::batch::resets_time;
+use crate::raft::apply::entries::executor::Stop;
+use crate::raft::apply::scripts::rehearsal::{Control, Prepared, has_scripts};
 use crate::raft::entry::{Group, Stamp};
 
 /// A batch that still runs this long after its entry began is slow.

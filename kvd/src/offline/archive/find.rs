@@ -8,7 +8,7 @@ use kvd_core::resp::glob;
 use super::{Error, Rebuilt};
 use crate::archive::{self, Archive, Point, Target, Timeline};
 use crate::progress::Bars;
-use crate::raft::apply::inspect::{Logged, for_each_command};
+use crate::raft::apply::entries::inspect::{Logged, for_each_command};
 
 /// The most arguments of a command that are kept, and the most bytes of each.
 const ARGS_SHOWN: usize = 8;

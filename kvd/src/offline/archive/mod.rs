@@ -19,7 +19,7 @@ use crate::data_dir::{Birth, DataDir};
 use crate::env::{MemoryLimits, Random};
 use crate::node::OpenEngine;
 use crate::progress::Bars;
-use crate::raft::apply::inspect::first_batches;
+use crate::raft::apply::entries::inspect::first_batches;
 use crate::raft::{Entry, snapshot};
 
 /// The most memory for values and unflushed changes during a replay.

@@ -15,7 +15,7 @@ use kvd_core::shards::{Map, ShardId, ShardState, show_ranges};
 
 use super::{Error, Rebuilt, engine_failed};
 use crate::archive::{Archive, Plan};
-use crate::raft::apply::inspect::has_shard_step;
+use crate::raft::apply::entries::inspect::has_shard_step;
 
 /// A move that its source has decided.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

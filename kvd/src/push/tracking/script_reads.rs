@@ -41,7 +41,7 @@ impl ScriptReads {
     }
 
     /// The surplus reply of a logged batch, if the keys may take `room` bytes; see
-    /// `raft::apply::prepared`.
+    /// `raft::apply::scripts::prepared`.
     pub(crate) fn to_surplus(&self, room: usize) -> Option<Reply> {
         if self.has_declared {
             None

@@ -10,12 +10,12 @@ use openraft::storage::EntryResponder;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
-use super::digests::Digests;
-use super::executor::{Executor, Stop};
-use super::flusher::Flusher;
+use super::checkpoints::flusher::Flusher;
+use super::entries::digests::Digests;
+use super::entries::executor::{Executor, Stop};
 use super::position::Position;
-use super::prepared::Guard;
 use super::progress::{Observer, Shared};
+use super::scripts::prepared::Guard;
 use crate::exit_code;
 use crate::raft::log::LogStore;
 use crate::raft::snapshot::spool::{SnapshotMeta, Spool};

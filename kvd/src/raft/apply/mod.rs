@@ -1,28 +1,29 @@
-//! The apply path: committed entries become memtables, and the flusher writes those to the engine.
+//! The state machine: committed entries change the table, and checkpoints write it to the engine.
+//!
+//! ```text
+//! proposer --> scripts --> log --> entries --> table --> checkpoints --> engine
+//!                 |                  ^  |
+//!                 +-- their result --+  +--> outcomes, to the proposer
+//! ```
+//!
+//! | part | owner of its state | thread |
+//! | --- | --- | --- |
+//! | `scripts` replaces the scripts of the leader's next entry by their results | `Rehearsal` | the proposer chooses |
+//! | `entries` executes committed entries | `Executor` | the apply worker |
+//! | `checkpoints` flushes and syncs, and slows applying if it lags | `Flusher` | the flusher |
+//!
+//! `state_machine` starts the workers, and hands them the `jobs` of Raft and the node. They publish
+//! their `progress`. Every write to the engine carries its `position` in the log.
 
-pub(crate) mod batch;
 pub(crate) mod checkpoints;
-mod deferral;
-mod digests;
-pub mod executor;
-mod flusher;
-pub(crate) mod history;
-pub(crate) mod inspect;
+pub(crate) mod entries;
 mod jobs;
-mod notify;
-pub(crate) mod outcome;
 pub mod position;
-pub(crate) mod precomputed;
-mod prepared;
 mod progress;
-pub(crate) mod recovery;
-pub(crate) mod rehearsal;
-pub mod replay;
-mod stalls;
+pub(crate) mod scripts;
 pub mod state_machine;
-mod throttle;
-
-#[cfg(test)]
-mod flusher_tests;
 #[cfg(test)]
 pub(super) mod suite_tests;
+
+pub use self::checkpoints::replay;
+pub use self::entries::executor;

@@ -13,7 +13,7 @@ use bytes::Bytes;
 use kvd_core::level::{FEATURE_LEVEL, FIRST_LEVEL, HISTORY_LEVEL};
 use kvd_core::storage::Mark;
 
-use super::history::HistoryHash;
+use super::entries::history::HistoryHash;
 use crate::raft::codec;
 use crate::raft::codec::{Malformed, Reader};
 use crate::raft::types::{LogId, NodeId, StoredMembership, log_id};

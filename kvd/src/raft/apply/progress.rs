@@ -8,8 +8,8 @@ use kvd_core::resp::Reply;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use super::digests::Digests;
-use super::executor::Executor;
+use super::entries::digests::Digests;
+use super::entries::executor::Executor;
 use super::position::Position;
 use crate::env::Watched as _;
 use crate::routing::Routing;

@@ -9,7 +9,7 @@ use openraft::StorageError;
 use openraft::storage::{RaftLogStorage as _, RaftStateMachine as _};
 use openraft::testing::log::{StoreBuilder, Suite};
 
-use super::executor::Executor;
+use super::entries::executor::Executor;
 use super::position::Position;
 use super::state_machine::{Observer, StateMachine, recover};
 use crate::env::{Env, Random, SystemClock, Tcp, Threads, Watched as _};

@@ -11,7 +11,7 @@ use super::batch::{Batch, resolve};
 use super::slots::Hold;
 use super::socket::Disconnected;
 use super::transaction::Watched;
-use crate::raft::apply::rehearsal::has_scripts;
+use crate::raft::apply::scripts::rehearsal::has_scripts;
 use crate::raft::entry::{Group, GroupBuilder, Rule};
 use crate::server::Host;
 use crate::server::connection::{Connection, Session, internal};
@@ -19,7 +19,7 @@ use crate::server::host::Condition;
 use crate::server::proposed::{BatchError, Extent, Proposed};
 use crate::server::request::Request;
 
-/// Whether apply may execute only the first requests of a batch; see `apply::deferral`.
+/// Whether apply may execute only the first requests of a batch; see `apply::entries::deferral`.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Division {
     Allowed,

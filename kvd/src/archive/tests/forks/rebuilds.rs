@@ -9,7 +9,7 @@ use kvd_core::shards::{Definitions, Map, Shard, Step};
 use super::{Cluster, Leader, World, restore, state_of};
 use crate::archive::{Moment, RunningSet};
 use crate::progress::hidden;
-use crate::raft::apply::batch::META_SHARD;
+use crate::raft::apply::entries::batch::META_SHARD;
 use crate::raft::entry::GroupBuilder;
 
 /// Two shards, and the truth about their past.

@@ -10,7 +10,7 @@ use super::{Archiver, Destination, Forked};
 use crate::archive::piece::{Kind, Piece};
 use crate::archive::{Listing, shard_name};
 use crate::env::Watched as _;
-use crate::raft::apply::history::HistoryHash;
+use crate::raft::apply::entries::history::HistoryHash;
 use crate::raft::apply::position::Position;
 use crate::raft::snapshot;
 use crate::routing::Table;

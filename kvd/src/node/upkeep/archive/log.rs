@@ -10,7 +10,7 @@ use super::{Archiver, Cursor, Destination, Forked};
 use crate::archive::piece::{Kind, Piece};
 use crate::archive::{Listing, PIECE_BYTES, Timeline};
 use crate::env::Watched as _;
-use crate::raft::apply::history::HistoryHash;
+use crate::raft::apply::entries::history::HistoryHash;
 
 pub(super) const POLL: Duration = Duration::from_millis(100);
 pub(super) const RETRY: Duration = Duration::from_secs(1);

@@ -31,7 +31,7 @@ use crate::metrics::status::{ArchiveStatus, Details};
 use crate::node::core::{Core, Leadership};
 use crate::node::peer::status::{ask_status, deadline};
 use crate::node::read::Barrier;
-use crate::raft::apply::history::HistoryHash;
+use crate::raft::apply::entries::history::HistoryHash;
 use crate::raft::{Member, NodeId};
 use crate::routing::Routing;
 

@@ -7,7 +7,7 @@ use kvd_core::keyspace::View;
 use kvd_core::storage::ReadView;
 use tokio::sync::watch;
 
-use super::position::Position;
+use crate::raft::apply::position::Position;
 
 /// This many are remembered.
 const KEPT_MAX: usize = 16;
@@ -16,7 +16,7 @@ const KEPT_MAX: usize = 16;
 const PENDING_MAX: usize = 4;
 
 /// The most recent digests.
-pub(super) struct Digests {
+pub(crate) struct Digests {
     /// By index, the oldest first; `None` where it is not computed yet.
     kept: Mutex<VecDeque<(u64, Option<Result<String, String>>)>>,
     changed: watch::Sender<()>,
@@ -33,7 +33,7 @@ impl Default for Digests {
 
 impl Digests {
     /// Reserves the digest of the state after entry `index`; `false` if too many are pending.
-    pub(super) fn begin(&self, index: u64) -> bool {
+    pub(crate) fn begin(&self, index: u64) -> bool {
         let mut kept = self.kept.lock().expect("no panic while held");
         if kept.iter().filter(|(_, digest)| digest.is_none()).count() >= PENDING_MAX {
             return false;
@@ -46,7 +46,7 @@ impl Digests {
     }
 
     /// Computes the digest, which reads the whole keyspace.
-    pub(super) fn compute(&self, position: &Position, view: &ReadView) {
+    pub(crate) fn compute(&self, position: &Position, view: &ReadView) {
         let digest = View::new(view, position.time_ms, position.time_ms)
             .and_then(|view| view.digest())
             .map(|digest| kvd_core::hex::text(&digest))
@@ -62,7 +62,7 @@ impl Digests {
 
     /// Waits for the digest after an applied entry. `None` if a snapshot skipped the entry, too
     /// many were pending, or it was evicted.
-    pub(super) async fn wait(&self, index: u64) -> Option<Result<String, String>> {
+    pub(crate) async fn wait(&self, index: u64) -> Option<Result<String, String>> {
         let mut changes = self.changed.subscribe();
         loop {
             let found = {

@@ -22,14 +22,14 @@ use kvd_core::keyspace::Txn;
 use kvd_core::resp::Reply;
 use smallvec::SmallVec;
 
-use super::batch::{GroupError, known_row};
+use crate::raft::apply::entries::batch::{GroupError, known_row};
 use crate::raft::codec::{Malformed, Reader};
 use crate::raft::entry::{Group, GroupBuilder};
 use crate::raft::reply_codec::{put_reply, read_reply};
 use crate::scripting::ScriptEffect;
 
 /// Not in the command table, so no client can send it.
-pub(super) const SCRIPT_EFFECTS: &[u8] = b"SCRIPT.EFFECTS";
+pub(crate) const SCRIPT_EFFECTS: &[u8] = b"SCRIPT.EFFECTS";
 
 const META_PREPARED: &[u8] = b"META.PREPARED";
 
@@ -37,19 +37,19 @@ const DEFERS: &[u8] = b"DEFERS";
 
 /// The conditions under which an entry's scripts ran.
 #[derive(Clone, Copy)]
-pub(super) struct Guard {
+pub(crate) struct Guard {
     /// At any other index none of its batches runs.
-    pub(super) index: u64,
+    pub(crate) index: u64,
     /// How many expired keys the entry removes at most. The usual limit depends on the number of
     /// commands, which is not known until the scripts have run.
-    pub(super) expiry_limit: usize,
+    pub(crate) expiry_limit: usize,
     /// Whether apply may defer commands. Not in the log: the results of scripts depend on all commands
     /// before them. A restore sets it when it shortens an entry without scripts.
-    pub(super) defers: bool,
+    pub(crate) defers: bool,
 }
 
 impl Guard {
-    pub(super) fn to_group(self) -> Group {
+    pub(crate) fn to_group(self) -> Group {
         let mut group = GroupBuilder::internal();
         let numbers = [self.index, self.expiry_limit as u64].map(u64::to_le_bytes);
         let args = [META_PREPARED, &numbers[0], &numbers[1], DEFERS];
@@ -59,13 +59,13 @@ impl Guard {
 
     /// Whether an encoded entry ends with a guard. A client's data can look like one, so this serves
     /// only as a hint.
-    pub(super) fn ends(entry: &[u8]) -> bool {
+    pub(crate) fn ends(entry: &[u8]) -> bool {
         const NUMBERS_BYTES: usize = 2 * (4 + 8);
         entry[..entry.len().saturating_sub(NUMBERS_BYTES)].ends_with(META_PREPARED)
     }
 
     /// Removes the guard from an entry's batches, if there is one.
-    pub(super) fn take(groups: &mut Vec<Group>) -> Option<Self> {
+    pub(crate) fn take(groups: &mut Vec<Group>) -> Option<Self> {
         let (last, mut args) = (
             groups.last().filter(|group| group.is_internal())?,
             Vec::new(),
@@ -118,10 +118,10 @@ pub(super) fn within_once(
 }
 
 /// Executes one write of a script.
-pub(super) type Write<'a> = &'a mut dyn FnMut(&mut Txn<'_>) -> Result<Reply, GroupError>;
+pub(crate) type Write<'a> = &'a mut dyn FnMut(&mut Txn<'_>) -> Result<Reply, GroupError>;
 
 /// Applies a `SCRIPT.EFFECTS` command. `execute` must run each write that it is given.
-pub(super) fn apply_effects(
+pub(crate) fn apply_effects(
     args: &[&[u8]],
     txn: &mut Txn<'_>,
     mut execute: impl FnMut(&mut Txn<'_>, Write<'_>) -> Result<Reply, GroupError>,

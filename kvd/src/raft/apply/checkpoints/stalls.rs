@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::checkpoints::Limit;
+use super::schedule::Limit;
 
 /// The share covers this many whole seconds, and the current one.
 const WINDOW_SECONDS: u64 = 60;

@@ -15,7 +15,7 @@ use kvd_core::storage;
 use super::deferral::{defers_rest, defers_whole};
 use super::executor::Stop;
 use super::outcome::BatchOutcome;
-use super::prepared::{SCRIPT_EFFECTS, apply_effects};
+use crate::raft::apply::scripts::prepared::{SCRIPT_EFFECTS, apply_effects};
 use crate::raft::codec::Malformed;
 use crate::raft::entry::{Commands, Group, Rule};
 
@@ -41,13 +41,13 @@ pub(crate) const META_SHARD: &[u8] = b"META.SHARD";
 /// argument is 1, or 0 if the step must not make the data grow.
 pub(crate) const META_INDEX: &[u8] = b"META.INDEX";
 
-pub(super) enum GroupError {
+pub(crate) enum GroupError {
     Engine(storage::Error),
     Malformed(String),
 }
 
 impl GroupError {
-    pub(super) fn at(self, index: u64) -> Stop {
+    pub(crate) fn at(self, index: u64) -> Stop {
         match self {
             GroupError::Engine(error) => Stop::Engine(error),
             GroupError::Malformed(reason) => Stop::Entry { index, reason },
@@ -127,10 +127,10 @@ fn one_edit_row(args: &[&[u8]]) -> Option<&'static Spec> {
 }
 
 /// Runs a client's command in place of [`run_command`].
-pub(super) type Interceptor<'i> =
+pub(crate) type Interceptor<'i> =
     &'i mut dyn FnMut(&Call<'_>, &mut Txn<'_>) -> Result<Reply, GroupError>;
 
-pub(super) fn run_group(
+pub(crate) fn run_group(
     group: &Group,
     txn: &mut Txn<'_>,
     seed: u64,
@@ -220,7 +220,7 @@ fn is_served(group: &Group, txn: &Txn<'_>) -> Result<bool, GroupError> {
 
 /// Hints at the keys of an entry's commands. The first argument is nearly always one, and for a
 /// script the one after the number of keys.
-pub(super) fn prefetch(groups: &[Group], has_scripts: bool, txn: &mut Txn<'_>) {
+pub(crate) fn prefetch(groups: &[Group], has_scripts: bool, txn: &mut Txn<'_>) {
     for groups in groups.chunk_by(|a, b| a.db == b.db) {
         let (mut all, mut args) = (groups.iter().map(Group::commands), Vec::new());
         let mut commands = all.next();
@@ -260,7 +260,7 @@ pub(crate) fn logged_row(args: &[&[u8]]) -> Result<&'static Spec, Reply> {
 }
 
 /// The proposing node knew the command. Skipping it would make this replica diverge.
-pub(super) fn known_row(args: &[&[u8]]) -> Result<&'static Spec, GroupError> {
+pub(crate) fn known_row(args: &[&[u8]]) -> Result<&'static Spec, GroupError> {
     logged_row(args).map_err(|_| {
         let name = args.first().copied().unwrap_or_default();
         let name = name[..name.len().min(NAME_BYTES_SHOWN)].escape_ascii();
@@ -270,7 +270,7 @@ pub(super) fn known_row(args: &[&[u8]]) -> Result<&'static Spec, GroupError> {
     })
 }
 
-pub(super) fn run_command(call: &Call<'_>, txn: &mut Txn<'_>) -> Result<Reply, GroupError> {
+pub(crate) fn run_command(call: &Call<'_>, txn: &mut Txn<'_>) -> Result<Reply, GroupError> {
     if let [SCRIPT_EFFECTS, ..] = call.args {
         return apply_effects(call.args, txn, |txn, run| run(txn));
     }

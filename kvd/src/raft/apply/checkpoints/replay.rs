@@ -14,8 +14,8 @@ use kvd_core::storage::{Read as _, Store};
 use openraft::EntryPayload;
 use tokio::sync::oneshot;
 
-use super::executor::{Executor, Stop};
 use crate::env::Workers;
+use crate::raft::apply::entries::executor::{Executor, Stop};
 use crate::raft::entry;
 use crate::raft::log::LogStore;
 use crate::raft::types::{Entry, proposal_bytes};

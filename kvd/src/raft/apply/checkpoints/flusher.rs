@@ -14,13 +14,13 @@ use kvd_core::storage::{self, Caps, ErrorKind, Store};
 use tokio::sync::{oneshot, watch};
 use tokio::time::{Instant, sleep};
 
-use super::checkpoints::Checkpoints;
-use super::position::Position;
-use super::progress::{Observer, Shared};
+use super::schedule::Checkpoints;
 use super::stalls::{Stalled, Stalls};
 use super::throttle::Throttle;
 use crate::env::{Env, Worker};
 use crate::exit_code;
+use crate::raft::apply::position::Position;
+use crate::raft::apply::progress::{Observer, Shared};
 use crate::raft::log::LogStore;
 use crate::raft::snapshot;
 use crate::raft::snapshot::spool::Spool;
@@ -59,7 +59,7 @@ enum Job {
 
 /// The handle of the worker; cheap to clone.
 #[derive(Clone)]
-pub(super) struct Flusher {
+pub(crate) struct Flusher {
     worker: Worker<Job>,
     asked: Arc<AtomicBool>,
     checkpointing: Arc<AtomicBool>,
@@ -87,7 +87,7 @@ struct FlushWorker {
 }
 
 impl Flusher {
-    pub(super) fn start(
+    pub(in crate::raft::apply) fn start(
         env: &Env,
         store: Arc<Store>,
         shared: Arc<Shared>,
@@ -142,7 +142,7 @@ impl Flusher {
     }
 
     /// Reports the replay work of newly applied entries. Never blocks.
-    pub(super) fn applied(&self, work: Duration) {
+    pub(crate) fn applied(&self, work: Duration) {
         self.checkpoints.add(work);
         self.wake();
     }
@@ -155,7 +155,7 @@ impl Flusher {
     }
 
     /// Applies backpressure: blocks at the backlog's limit, and throttles below it.
-    pub(super) async fn room(&self) -> io::Result<()> {
+    pub(crate) async fn room(&self) -> io::Result<()> {
         let mut changes = self.room.subscribe();
         loop {
             if *changes.borrow_and_update() {
@@ -178,91 +178,91 @@ impl Flusher {
     }
 
     /// The time spent waiting in [`room`](Self::room).
-    pub(super) fn stalled(&self) -> Stalled {
+    pub(crate) fn stalled(&self) -> Stalled {
         self.stalls.report()
     }
 
-    pub(super) fn is_throttled(&self) -> bool {
+    pub(crate) fn is_throttled(&self) -> bool {
         self.stalls.is_running()
     }
 
-    pub(super) fn is_checkpointing(&self) -> bool {
+    pub(crate) fn is_checkpointing(&self) -> bool {
         self.checkpointing.load(Ordering::Acquire)
     }
 
-    pub(super) fn backlog_has_reached(&self, share: f64) -> bool {
+    pub(crate) fn backlog_has_reached(&self, share: f64) -> bool {
         self.checkpoints.has_reached(share)
     }
 
     /// Flushes everything and runs one sweep step; returns whether more is left to sweep.
-    pub(super) async fn store_all(&self) -> bool {
+    pub(crate) async fn store_all(&self) -> bool {
         let asked = self.worker.ask(|done| Job::FlushAll { done });
         asked.await.unwrap_or(false)
     }
 
     /// Deletes some garbage; returns whether more is left.
-    pub(super) async fn sweep(&self) -> bool {
+    pub(crate) async fn sweep(&self) -> bool {
         let asked = self.worker.ask(|done| Job::Sweep { done });
         asked.await.unwrap_or(false)
     }
 
     /// Merges one key range of the deltas if that is due, or with `all` if there is any; returns
     /// whether it did.
-    pub(super) async fn merge(&self, all: bool) -> bool {
+    pub(crate) async fn merge(&self, all: bool) -> bool {
         let asked = self.worker.ask(|done| Job::Merge { all, done });
         asked.await.unwrap_or(false)
     }
 
     /// Compacts the engine. Changes accumulate in the table meanwhile.
-    pub(super) async fn compact(&self) -> io::Result<()> {
+    pub(crate) async fn compact(&self) -> io::Result<()> {
         let asked = self.worker.ask(|done| Job::Compact { done });
         asked.await.ok_or_else(ended)?
     }
 
     /// Sets how many changes may be applied between two syncs.
-    pub(super) fn limit_unsynced(&self, changes: u64) {
+    pub(crate) fn limit_unsynced(&self, changes: u64) {
         if self.checkpoints.set_changes_max(changes) {
             self.room.send_modify(|_| {});
         }
     }
 
     /// Also makes a changed memory budget take effect.
-    pub(super) fn set_recovery_target(&self, target: Duration) {
+    pub(crate) fn set_recovery_target(&self, target: Duration) {
         self.checkpoints.set_target(target);
         self.room.send_modify(|_| {});
         self.wake();
     }
 
-    pub(super) fn replay_time(&self) -> Option<Duration> {
+    pub(crate) fn replay_time(&self) -> Option<Duration> {
         self.checkpoints.replay_time()
     }
 
     /// Whether a shortage of disk space forces small batches.
-    pub(super) fn is_limited(&self) -> bool {
+    pub(crate) fn is_limited(&self) -> bool {
         self.checkpoints.is_limited()
     }
 
     /// Makes the applied state durable.
-    pub(super) async fn sync(&self) -> io::Result<Position> {
+    pub(crate) async fn sync(&self) -> io::Result<Position> {
         let asked = self.worker.ask(|done| Job::Sync { done });
         asked.await.ok_or_else(ended)?
     }
 
     /// Installs a snapshot unless the state, which ends at `own`, is as new; returns whether it
     /// did. Nothing may be applied meanwhile.
-    pub(super) async fn install(&self, spool: Spool, own: Option<LogId>) -> io::Result<bool> {
+    pub(crate) async fn install(&self, spool: Spool, own: Option<LogId>) -> io::Result<bool> {
         let asked = self.worker.ask(|done| Job::Install { spool, own, done });
         asked.await.ok_or_else(ended)?
     }
 
     /// Flushes everything and closes the engine.
-    pub(super) async fn close(&self) -> io::Result<()> {
+    pub(crate) async fn close(&self) -> io::Result<()> {
         let asked = self.worker.ask(|done| Job::Close { done });
         asked.await.ok_or_else(ended)?
     }
 
     /// Drops the queued jobs.
-    pub(super) fn clear(&self) {
+    pub(crate) fn clear(&self) {
         self.worker.clear();
     }
 }

@@ -7,8 +7,8 @@ use kvd_core::crash_point;
 use kvd_core::storage::{self, Caps, Store};
 use openraft::{EntryPayload, Membership};
 
-use super::executor::Executor;
-use super::position::Position;
+use crate::raft::apply::entries::executor::Executor;
+use crate::raft::apply::position::Position;
 use crate::raft::log::LogStore;
 use crate::raft::snapshot::{self, SnapshotDir};
 use crate::raft::types::{Member, NodeId, StoredMembership, log_id};

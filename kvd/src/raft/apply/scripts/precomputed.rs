@@ -15,32 +15,32 @@ use kvd_core::keyspace::encoding::system_key;
 use kvd_core::storage::Memtable;
 use openraft::EntryPayload;
 
-use super::executor::{Outcome, Progress};
+use crate::raft::apply::entries::executor::{Outcome, Progress};
 use crate::raft::types::Entry;
 
 /// The result of applying one entry.
 pub(crate) struct Computed {
-    pub(super) state: Arc<Overlay>,
-    pub(super) outcome: Outcome,
+    pub(crate) state: Arc<Overlay>,
+    pub(crate) outcome: Outcome,
     /// Whether keyspace events were collected.
-    pub(super) has_events: bool,
+    pub(crate) has_events: bool,
     /// How long it took.
-    pub(super) time: Duration,
+    pub(crate) time: Duration,
     /// The part of that which a replay is spared: the scripts' Lua and their reads.
-    pub(super) unlogged_time: Duration,
+    pub(crate) unlogged_time: Duration,
 }
 
 /// The changes of one entry.
 #[derive(Clone)]
 pub(crate) struct Overlay {
-    pub(super) index: u64,
-    pub(super) changes: Finished,
+    pub(crate) index: u64,
+    pub(crate) changes: Finished,
     /// After the entry, except for its log id.
-    pub(super) progress: Progress,
+    pub(crate) progress: Progress,
 }
 
 impl Overlay {
-    pub(super) fn memtable(&self) -> &Memtable {
+    pub(crate) fn memtable(&self) -> &Memtable {
         &self.changes.memtable
     }
 
@@ -77,7 +77,7 @@ impl Precomputed {
     }
 
     /// Removes the result for the index of `entry`, and returns it if it is that entry's.
-    pub(super) fn take(&self, entry: &Entry) -> Option<Computed> {
+    pub(crate) fn take(&self, entry: &Entry) -> Option<Computed> {
         let (bytes, computed) = self
             .lock()
             .pop_front_if(|(_, computed)| computed.state.index == entry.log_id.index)?;
@@ -86,7 +86,7 @@ impl Precomputed {
     }
 
     /// Drops the results up to `index`.
-    pub(super) fn discard_through(&self, index: u64) {
+    pub(crate) fn discard_through(&self, index: u64) {
         self.lock()
             .retain(|(_, computed)| computed.state.index > index);
     }
@@ -98,7 +98,7 @@ impl Precomputed {
 
 /// Panics unless a precomputed result is exactly what executing its entry has given.
 #[cfg(debug_assertions)]
-pub(super) fn assert_same(precomputed: (&Finished, &Outcome), executed: (&Finished, &Outcome)) {
+pub(crate) fn assert_same(precomputed: (&Finished, &Outcome), executed: (&Finished, &Outcome)) {
     // Encoded, because a reply may hold a NaN.
     let replies = |outcome: &Outcome| {
         let encode = |replies: &Vec<_>| {

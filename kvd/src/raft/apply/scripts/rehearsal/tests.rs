@@ -3,7 +3,7 @@ use kvd_core::level::FEATURE_LEVEL;
 use kvd_core::storage::{Flow, Range, Read as _};
 
 use super::*;
-use crate::raft::apply::executor::Executor;
+use crate::raft::apply::entries::executor::Executor;
 use crate::raft::entry;
 use crate::raft::fixtures::{self, entry_of, executor, group};
 

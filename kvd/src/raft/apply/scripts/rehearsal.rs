@@ -18,14 +18,16 @@ use kvd_core::resp::Reply;
 use kvd_core::storage::{Stack, Store};
 use tokio::time::Instant;
 
-use super::batch::{GroupError, known_row, prefetch, run_command, run_group};
-use super::executor::{Outcome, Progress, Stop, expiry_limit, group_seed, wants_events};
-use super::outcome::BatchOutcome;
-use super::position::Position;
 use super::precomputed::{Computed, Overlay};
 use super::prepared::{Guard, put_effects, within_once};
 use crate::access::Caller;
 use crate::push::ScriptReads;
+use crate::raft::apply::entries::batch::{GroupError, known_row, prefetch, run_command, run_group};
+use crate::raft::apply::entries::executor::{
+    Outcome, Progress, Stop, expiry_limit, group_seed, wants_events,
+};
+use crate::raft::apply::entries::outcome::BatchOutcome;
+use crate::raft::apply::position::Position;
 use crate::raft::entry::{Group, GroupBuilder, Rule, Stamp};
 use crate::scripting::{Allowance, Cancellation, Effects, ScriptContext, Scripts};
 

@@ -12,13 +12,13 @@ use openraft::RaftSnapshotBuilder as _;
 use openraft::storage::{EntryResponder, RaftStateMachine as _};
 use tempfile::TempDir;
 
-use super::checkpoints::{Checkpoints, Limit};
-use super::executor::Executor;
 use super::replay::replay;
-use super::state_machine::{Observer, StateMachine};
-use super::suite_tests::{Unseen, log_of_everything, machine_of, machine_over};
+use super::schedule::{Checkpoints, Limit};
 use crate::env::{Threads, Watched as _};
 use crate::exit_code;
+use crate::raft::apply::entries::executor::Executor;
+use crate::raft::apply::state_machine::{Observer, StateMachine};
+use crate::raft::apply::suite_tests::{Unseen, log_of_everything, machine_of, machine_over};
 use crate::raft::fixtures::{group, log_over, stamp, stamped};
 use crate::raft::log::{Body, Journal as _, LogStore, MemoryDisk, MemoryJournal};
 use crate::raft::types::{Entry, TypeConfig, log_id};

@@ -41,7 +41,7 @@ pub(crate) const LIMITED_CHANGES: u64 = 3 << 16;
 pub(crate) const UNSYNCED_MIN: u64 = 256;
 
 /// The time that it would take to replay entries of `log_bytes` with a warm table.
-pub(super) fn replay_work(apply_time: Duration, log_bytes: usize) -> Duration {
+pub(crate) fn replay_work(apply_time: Duration, log_bytes: usize) -> Duration {
     apply_time + LOG_KIB_TIME.mul_f64(log_bytes as f64 / 1024.0)
 }
 

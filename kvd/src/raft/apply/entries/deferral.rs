@@ -49,7 +49,7 @@ pub(super) fn defers_rest(
 mod tests {
     use kvd_core::level::FEATURE_LEVEL;
 
-    use crate::raft::apply::inspect::first_batches;
+    use crate::raft::apply::entries::inspect::first_batches;
     use crate::raft::fixtures::{executor, group, stamp, stamped};
 
     #[test]

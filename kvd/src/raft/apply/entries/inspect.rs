@@ -10,7 +10,7 @@ use openraft::EntryPayload;
 
 use super::batch::{GroupError, META_SHARD, resets_time, run_command, run_group};
 use super::executor::{Executor, Stop};
-use super::prepared::{Guard, SCRIPT_EFFECTS, Write, apply_effects};
+use crate::raft::apply::scripts::prepared::{Guard, SCRIPT_EFFECTS, Write, apply_effects};
 use crate::raft::entry::{self, Group, Rule, Stamp};
 use crate::raft::{Entry, Proposal};
 use crate::scripting::ScriptEffect;

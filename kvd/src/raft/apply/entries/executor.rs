@@ -19,15 +19,15 @@ use tokio::time::Instant;
 
 use super::batch::{GroupError, prefetch, resets_time, run_group};
 pub use super::batch::{META_DELETE, META_DIGEST, META_SET};
-use super::checkpoints::replay_work;
 use super::history::HistoryHash;
 use super::notify::{Authored, Notifications};
 use super::outcome::BatchOutcome;
-use super::position::Position;
-use super::precomputed::{Computed, Precomputed};
-use super::prepared::Guard;
 use crate::access::Access;
 use crate::push::Audience;
+use crate::raft::apply::checkpoints::schedule::replay_work;
+use crate::raft::apply::position::Position;
+use crate::raft::apply::scripts::precomputed::{Computed, Precomputed};
+use crate::raft::apply::scripts::prepared::Guard;
 use crate::raft::entry;
 use crate::raft::entry::{Group, Stamp};
 use crate::raft::types::{Applied, Entry, StoredMembership, proposal_bytes};
@@ -80,7 +80,7 @@ pub struct Executor {
 
 /// How far entries were applied.
 #[derive(Debug, Clone, Default)]
-pub(super) struct Progress {
+pub(crate) struct Progress {
     position: Position,
     history: HistoryHash,
     /// Expired keys remain after the last batch of entries.
@@ -105,7 +105,7 @@ pub struct Outcome {
 }
 
 impl Outcome {
-    pub(super) fn new() -> Self {
+    pub(crate) fn new() -> Self {
         Outcome {
             applied: Applied::default(),
             origins: Vec::new(),
@@ -116,7 +116,7 @@ impl Outcome {
     }
 
     /// Adds the outcome of a batch, and the range of its keyspace events.
-    pub(super) fn add(&mut self, group: &Group, batch: BatchOutcome, events: Range<usize>) {
+    pub(crate) fn add(&mut self, group: &Group, batch: BatchOutcome, events: Range<usize>) {
         // The origin of a deferred batch goes on waiting.
         self.origins.push(match batch {
             BatchOutcome::Deferred => (0, 0),
@@ -211,12 +211,12 @@ impl Executor {
     }
 
     /// The time that a replay would take for the entries that were applied since the last call.
-    pub(super) fn take_replay_work(&mut self) -> Duration {
+    pub(crate) fn take_replay_work(&mut self) -> Duration {
         std::mem::take(&mut self.replay_work)
     }
 
     /// The time that the scripts took whose results were published since the last call.
-    pub(super) fn take_rehearsed(&mut self) -> Duration {
+    pub(crate) fn take_rehearsed(&mut self) -> Duration {
         std::mem::take(&mut self.rehearsed)
     }
 
@@ -226,12 +226,12 @@ impl Executor {
     }
 
     /// Gives a state the membership that it lacks. The next entry's mark stores it.
-    pub(super) fn set_membership(&mut self, membership: StoredMembership) {
+    pub(crate) fn set_membership(&mut self, membership: StoredMembership) {
         self.progress.position.membership = membership;
     }
 
     /// Takes the results of entries that this node has executed before their append.
-    pub(super) fn precomputed(&self) -> &Arc<Precomputed> {
+    pub(crate) fn precomputed(&self) -> &Arc<Precomputed> {
         &self.precomputed
     }
 
@@ -246,7 +246,7 @@ impl Executor {
     }
 
     /// No key expires before this time.
-    pub(super) fn expiry_floor_ms(&self) -> u64 {
+    pub(crate) fn expiry_floor_ms(&self) -> u64 {
         self.progress.expired_ms
     }
 
@@ -256,12 +256,12 @@ impl Executor {
     }
 
     /// Whether a database may have a search index. If so, every member knows indexes.
-    pub(super) fn has_indexes(&self) -> bool {
+    pub(crate) fn has_indexes(&self) -> bool {
         self.position().level >= DOCUMENTS_LEVEL
             && self.databases.as_ref().is_none_or(Databases::any_indexed)
     }
 
-    pub(super) fn routing(&self) -> &Arc<Routing> {
+    pub(crate) fn routing(&self) -> &Arc<Routing> {
         &self.routing
     }
 
@@ -386,7 +386,7 @@ impl Executor {
             let (entries, mut expected) = (&mut std::iter::once(entry), Vec::new());
             let (changes, progress) = self.execute(entries, computed.has_events, &mut expected)?;
             let ours = (&state.changes, &computed.outcome);
-            super::precomputed::assert_same(ours, (&changes, &expected[0]));
+            crate::raft::apply::scripts::precomputed::assert_same(ours, (&changes, &expected[0]));
             assert_eq!(state.progress.position, progress.position);
         }
         outcomes.push(computed.outcome);
@@ -456,7 +456,7 @@ impl Progress {
         })
     }
 
-    pub(super) fn at(position: Position, expired_ms: u64) -> Self {
+    pub(crate) fn at(position: Position, expired_ms: u64) -> Self {
         Progress {
             position,
             expired_ms,
@@ -464,12 +464,12 @@ impl Progress {
         }
     }
 
-    pub(super) fn time_ms(&self) -> u64 {
+    pub(crate) fn time_ms(&self) -> u64 {
         self.position.time_ms
     }
 
     /// Takes time, level and limits from the stamp, and removes expired keys. Returns their number.
-    pub(super) fn begin_entry(
+    pub(crate) fn begin_entry(
         &mut self,
         txn: &mut Txn<'_>,
         index: u64,
@@ -499,7 +499,7 @@ impl Progress {
     }
 
     /// Must follow the last batch of an entry.
-    pub(super) fn end_entry(&mut self, txn: &mut Txn<'_>) {
+    pub(crate) fn end_entry(&mut self, txn: &mut Txn<'_>) {
         // A move may have raised it.
         self.position.time_ms = self.position.time_ms.max(txn.replicated_ms());
         if txn.take_resumed_expiry() {
@@ -517,17 +517,17 @@ impl Progress {
 }
 
 /// Whether some client needs keyspace events.
-pub(super) fn wants_events(audience: &Audience) -> bool {
+pub(crate) fn wants_events(audience: &Audience) -> bool {
     audience.topics.hear_events() || audience.tracking.needs_authors()
 }
 
 /// More than the entry can add, so that expiry keeps up with writes.
-pub(super) fn expiry_limit(commands: usize) -> usize {
+pub(crate) fn expiry_limit(commands: usize) -> usize {
     REMOVED_PER_ENTRY_MAX.max(2 * commands)
 }
 
 /// Each batch has its own random numbers, whatever else shares the entry.
-pub(super) fn group_seed(entry_seed: u64, ordinal: usize) -> u64 {
+pub(crate) fn group_seed(entry_seed: u64, ordinal: usize) -> u64 {
     entry_seed.wrapping_add((ordinal as u64).wrapping_mul(0x9e37_79b9_7f4a_7c15))
 }
 
