@@ -7,6 +7,7 @@ mod disk;
 pub(crate) mod error;
 mod lifecycle;
 mod membership;
+mod messages;
 mod peer;
 mod port;
 mod read;
@@ -39,8 +40,6 @@ use self::core::Leadership;
 pub use self::error::StartError;
 use self::lifecycle::Lifecycle;
 pub use self::membership::JOIN_INTENTS;
-#[doc(hidden)]
-pub use self::peer::fuzz_requests;
 use self::port::PeerPort;
 pub(crate) use self::read::spool::{ReplySpool, SpooledPiece};
 use self::services::{Resources, Services};
@@ -591,4 +590,11 @@ impl Node {
     fn resources(&self) -> &Resources {
         &self.lifecycle.resources
     }
+}
+
+/// Fuzzes the decoders of the messages between members and between shards.
+#[doc(hidden)]
+pub fn fuzz_requests(data: &[u8]) {
+    messages::fuzz(data);
+    shards::fuzz_calls(data);
 }

@@ -11,7 +11,7 @@ use tokio::time::Instant;
 
 use super::core::Leadership;
 use super::lifecycle::Lifecycle;
-use super::peer::{Request, Response};
+use super::messages::{Request, Response};
 use super::read::replicas::replicas_here;
 use super::report::compare::digest_here;
 use super::services::Services;

@@ -5,7 +5,7 @@ use kvd_core::resp::Reply;
 use tokio::time::Instant;
 
 use super::core::{AskError, Core, Leadership};
-use super::peer::{Request, Response};
+use super::messages::{Request, Response};
 use crate::outcome;
 use crate::raft::{Member, NodeId};
 use crate::scripting::{Scripts, not_busy};

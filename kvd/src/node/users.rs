@@ -16,7 +16,7 @@ use kvd_core::resp::Reply;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::core::{Core, Leadership};
-use super::peer::{Request, Response};
+use super::messages::{Request, Response};
 use super::read::Barrier;
 use crate::access::{Access, Freshness};
 use crate::outcome;

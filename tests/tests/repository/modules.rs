@@ -31,8 +31,8 @@ fn production_code(source: &str) -> String {
     code
 }
 
-/// The first segment of each path from the crate root, in a module `depth` levels below it.
-fn imports(code: &str, depth: usize) -> BTreeSet<String> {
+/// The first segment of each path from `root`, in a module `depth` levels below it.
+fn imports(code: &str, root: &str, depth: usize) -> BTreeSet<String> {
     let first_word = |text: &str| -> String {
         let characters = text.trim_start().chars();
         characters
@@ -42,8 +42,8 @@ fn imports(code: &str, depth: usize) -> BTreeSet<String> {
     let mut found = BTreeSet::new();
     // A module may mount a released path, but not use it.
     let code = code.replace("pub use crate::compat", "");
-    let code = code.replace(&"super::".repeat(depth), "crate::");
-    for path in code.split("crate::").skip(1) {
+    let code = code.replace(&"super::".repeat(depth), root);
+    for path in code.split(root).skip(1) {
         found.insert(first_word(path));
         let mut braces = 0;
         for (at, character) in path.char_indices() {
@@ -86,11 +86,11 @@ fn code_below(path: &Path) -> String {
 }
 
 /// The imports of the module at `path` (without an extension) and of all modules below it.
-fn imports_below(path: &Path, depth: usize) -> BTreeSet<String> {
+fn imports_below(path: &Path, root: &str, depth: usize) -> BTreeSet<String> {
     let code = code_of(path);
-    let mut found = imports(&code, depth);
+    let mut found = imports(&code, root, depth);
     for child in children(&code) {
-        found.extend(imports_below(&path.join(child), depth + 1));
+        found.extend(imports_below(&path.join(child), root, depth + 1));
     }
     found
 }
@@ -126,7 +126,12 @@ fn graph_of(package: &str) -> Graph {
     let root = production_code(&fs::read_to_string(src.join("lib.rs")).unwrap());
     children(&root)
         .filter(|name| *name != "compat")
-        .map(|name| (name.to_owned(), imports_below(&src.join(name), 1)))
+        .map(|name| {
+            (
+                name.to_owned(),
+                imports_below(&src.join(name), "crate::", 1),
+            )
+        })
         .collect()
 }
 
@@ -157,6 +162,20 @@ fn the_parts_of_a_node_are_handed_neither_the_node_nor_all_parts() {
 }
 
 #[test]
+fn the_core_of_a_node_and_what_lies_below_it_import_nothing_higher() {
+    let folder = repository().join("kvd/src/node");
+    let layers = [
+        "error", "types", "setup", "timeouts", "disk", "messages", "core",
+    ];
+    for (height, layer) in layers.iter().enumerate() {
+        let mut found = imports_below(&folder.join(layer), "crate::node::", 1);
+        assert!(*layer != "core" || found.contains("messages"));
+        found.retain(|name| !layers[..=height].contains(&name.as_str()));
+        assert!(found.is_empty(), "{layer} imports {found:?}");
+    }
+}
+
+#[test]
 fn live_code_does_not_use_compat() {
     for (module, imports) in graph_of("kvd").into_iter().chain(graph_of("core")) {
         assert!(!imports.contains("compat"), "{module}");
@@ -174,11 +193,11 @@ mod tests {
 }
 fn f() { super::super::d::f(super::sibling::X, crate::e::Y) }
 ";
-    let found = imports(&production_code(source), 2);
+    let found = imports(&production_code(source), "crate::", 2);
     assert_eq!(Vec::from_iter(&found), ["b", "c", "d", "e"]);
     let graph = [
         ("a".to_owned(), found),
-        ("d".to_owned(), imports("use crate::a;", 1)),
+        ("d".to_owned(), imports("use crate::a;", "crate::", 1)),
     ];
     assert_eq!(find_cycle(graph.into()).as_deref(), Some("a -> d -> a"));
 }

@@ -13,7 +13,7 @@ use super::{Core, Leadership};
 use crate::config::Values;
 use crate::env::Watched as _;
 use crate::metrics::health::is_slower;
-use crate::node::peer::{Request, Response};
+use crate::node::messages::{Request, Response};
 use crate::raft::transport::RequestClient;
 use crate::raft::{Member, NodeId};
 

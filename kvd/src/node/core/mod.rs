@@ -26,7 +26,7 @@ use self::fitness::Willingness;
 pub(super) use self::transfer::CAUGHT_UP_LAG_MAX;
 use self::vitals::{Sidelined, Vitals};
 use super::disk::DiskGuard;
-use super::peer::{Request, Response};
+use super::messages::{Request, Response};
 use super::setup::OnFatal;
 use super::timeouts::peer_timeout;
 use crate::config::Values;

@@ -12,7 +12,7 @@ use tokio::time::{Instant, sleep};
 
 use crate::env::Watched as _;
 use crate::node::core::{Core, Leadership};
-use crate::node::peer::{Request, Response};
+use crate::node::messages::{Request, Response};
 use crate::node::types::{MemberStatus, Role, Status};
 use crate::raft::{Member, NodeId, TypeConfig};
 

@@ -15,7 +15,7 @@ use crate::data_dir::Stage;
 use crate::exit_code;
 use crate::node::core::Core;
 use crate::node::membership::removed_error;
-use crate::node::peer::Response;
+use crate::node::messages::Response;
 use crate::raft::Member;
 
 /// How long a node may take to apply its log before another cluster adopts it.

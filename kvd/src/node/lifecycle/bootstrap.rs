@@ -10,7 +10,7 @@ use tokio::time::{Instant, sleep};
 use super::Lifecycle;
 use crate::data_dir::{Stage, new_ids};
 use crate::node::membership::CHANGE_TIMEOUT;
-use crate::node::peer::{Request, Response};
+use crate::node::messages::{Request, Response};
 use crate::node::types::JoinRequest;
 use crate::outcome::Fate;
 use crate::raft::transport::{CallError, RequestClient};

@@ -15,7 +15,7 @@ use tokio::time::{Instant, sleep, timeout};
 use super::{CHANGE_TIMEOUT, Membership};
 use crate::data_dir::Addresses;
 use crate::node::core::{Core, Leadership};
-use crate::node::peer::{Request, Response};
+use crate::node::messages::{Request, Response};
 use crate::node::write::Proposer;
 use crate::raft::{Member, NodeId};
 

@@ -13,7 +13,7 @@ use super::{CHANGE_TIMEOUT, ChangeError, JOIN_INTENTS, Membership, removed_error
 use crate::config::{is_loopback, is_wildcard, reachable};
 use crate::env;
 use crate::node::core::{AskError, CAUGHT_UP_LAG_MAX};
-use crate::node::peer::{Request, Response};
+use crate::node::messages::{Request, Response};
 use crate::node::types::JoinRequest;
 use crate::raft::apply::entries::executor::META_SET;
 use crate::raft::entry::GroupBuilder;

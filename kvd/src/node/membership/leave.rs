@@ -7,7 +7,7 @@ use openraft::ChangeMembers;
 use tokio::time::Instant;
 
 use super::{ChangeError, Membership, NOBODY};
-use crate::node::peer::Request;
+use crate::node::messages::Request;
 use crate::raft::NodeId;
 
 impl Membership {

@@ -20,7 +20,7 @@ use tokio::sync::{Mutex, MutexGuard};
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::core::{AskError, Core, Leadership};
-use super::peer::{Request, Response};
+use super::messages::{Request, Response};
 use super::read::Barrier;
 use super::types::JoinRequest;
 use super::users::Users;

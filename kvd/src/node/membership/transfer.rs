@@ -4,7 +4,7 @@ use kvd_core::resp::Reply;
 use tokio::time::{Instant, timeout};
 
 use super::Membership;
-use crate::node::peer::Request;
+use crate::node::messages::Request;
 use crate::raft::NodeId;
 
 impl Membership {

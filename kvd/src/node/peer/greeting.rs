@@ -10,8 +10,8 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 
-use super::{Request, Response};
 use crate::node::core::Core;
+use crate::node::messages::{Request, Response};
 use crate::node::read::Barrier;
 use crate::raft::{Member, NodeId};
 

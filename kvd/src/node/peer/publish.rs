@@ -13,8 +13,8 @@ use kvd_core::pubsub::Message;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep};
 
-use super::Request;
 use crate::node::core::{AskError, Core};
+use crate::node::messages::Request;
 use crate::push::Audience;
 use crate::raft::{Member, NodeId};
 use crate::routing::Routing;

@@ -6,8 +6,8 @@ use kvd_core::resp::Reply;
 use serde::de::DeserializeOwned;
 use tokio::time::Instant;
 
-use super::{Request, Response};
 use crate::node::core::Core;
+use crate::node::messages::{Request, Response};
 use crate::raft::{Member, NodeId};
 
 /// The bounds of a check's timeout, which is three election timeouts. By default it fits into the

@@ -29,7 +29,7 @@ use tokio::sync::{Notify, Semaphore, oneshot};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::core::{Core, Leadership};
-use super::peer::{Request, Response};
+use super::messages::{Request, Response};
 use super::time::Timekeeper;
 use super::types::{ReadLevel, Reading};
 use crate::raft::apply::position::Position;

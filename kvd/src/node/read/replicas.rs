@@ -10,7 +10,7 @@ use openraft::type_config::async_runtime::watch::WatchReceiver as _;
 use tokio::time::{Instant, sleep, timeout_at};
 
 use crate::node::core::{Core, Leadership};
-use crate::node::peer::{Request, Response};
+use crate::node::messages::{Request, Response};
 
 /// The length of one poll of the leader, which bounds the work for a disconnected client.
 const TURN: Duration = Duration::from_secs(1);

@@ -10,7 +10,7 @@ use kvd_core::resp::Reply;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::node::core::Core;
-use crate::node::peer::{Request, Response};
+use crate::node::messages::{Request, Response};
 use crate::node::write::Proposer;
 use crate::raft::apply::entries::executor::META_DIGEST;
 use crate::raft::entry::GroupBuilder;

@@ -21,7 +21,7 @@ use crate::metrics::status::{
     ClusterStatus, Commands, Details, Disk, Election, Hang, Health, Member, Role,
 };
 use crate::node::core::{Core, Leadership};
-use crate::node::peer::Response;
+use crate::node::messages::Response;
 use crate::node::peer::status::{ask_status, deadline};
 use crate::node::read::Barrier;
 use crate::node::setup::NodeMetrics;

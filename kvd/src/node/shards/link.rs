@@ -18,7 +18,7 @@ use kvd_core::{wire_enum, wire_struct};
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::{Outcome, RETRY_AFTER, ShardNode, reason, refusal};
-use crate::node::peer::{Request, Response};
+use crate::node::messages::{Request, Response};
 use crate::raft::transport::{CallError, RefusalCode};
 use crate::routing::{Digests, Report};
 

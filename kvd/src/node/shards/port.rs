@@ -11,7 +11,7 @@ use tokio::time::{Instant, sleep, timeout};
 use super::link::Call;
 use super::{Mover, Outcome, RETRY_AFTER, ShardNode, refusal};
 use crate::node::core::{AskError, Core};
-use crate::node::peer::Response;
+use crate::node::messages::Response;
 use crate::node::setup::NodeMetrics;
 use crate::node::shared_dir::SharedDir;
 use crate::outcome;

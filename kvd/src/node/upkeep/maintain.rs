@@ -15,7 +15,7 @@ use super::turns::{Turn, Turns};
 use crate::config::LOG_BYTES;
 use crate::env::{BoxFuture, DescriptorBudget, Watched as _};
 use crate::node::core::{CAUGHT_UP_LAG_MAX, Core};
-use crate::node::peer::Chore;
+use crate::node::messages::Chore;
 use crate::raft::log::HELD_LOGS_MAX;
 use crate::raft::{LogId, NodeId, log};
 

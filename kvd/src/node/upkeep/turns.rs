@@ -13,7 +13,7 @@ use openraft::type_config::async_runtime::watch::WatchReceiver as _;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::node::core::Core;
-use crate::node::peer::{Chore, Request, Response};
+use crate::node::messages::{Chore, Request, Response};
 use crate::raft::{Member, NodeId};
 
 /// The answer of a member that wants no turn.

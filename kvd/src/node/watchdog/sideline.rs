@@ -16,7 +16,7 @@ use crate::metrics::health::is_slower;
 use crate::node::core::Core;
 use crate::node::core::fitness::{Fitness, Survey};
 use crate::node::core::vitals::Sidelined;
-use crate::node::peer::Request;
+use crate::node::messages::Request;
 use crate::node::peer::status::deadline;
 use crate::raft::NodeId;
 use crate::raft::transport::RequestClient;

@@ -16,7 +16,7 @@ use super::{Job, Outcome};
 use crate::env;
 use crate::env::{BoxFuture, Watched as _};
 use crate::node::core::{AskError, Leadership};
-use crate::node::peer::{Request, Response};
+use crate::node::messages::{Request, Response};
 use crate::node::types::Written;
 use crate::node::write::Proposer;
 use crate::raft::apply::entries::outcome::AppliedBatch;

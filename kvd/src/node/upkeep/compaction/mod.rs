@@ -18,7 +18,7 @@ use self::policy::{DEAD_BYTES_MIN, Policy, space_needed};
 use super::turns::Turns;
 use crate::env;
 use crate::node::core::{Core, Leadership};
-use crate::node::peer::Chore;
+use crate::node::messages::Chore;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
