@@ -33,7 +33,7 @@ use crate::config::Values;
 use crate::env::{Env, Watched as _};
 use crate::exit_code;
 use crate::raft::apply::scripts::rehearsal::batch_time;
-use crate::raft::apply::state_machine::{Progress, StateMachine};
+use crate::raft::apply::state_machine::{ApplyProgress, StateMachine};
 use crate::raft::log::LogStore;
 use crate::raft::transport::{CallError, RaftSlot, RequestClient};
 use crate::raft::{Member, NodeId, Raft, TypeConfig};
@@ -291,7 +291,7 @@ impl Core {
     }
 
     /// Waits until the entry at `index` is applied.
-    pub(super) async fn applied(&self, index: u64, deadline: Instant) -> Option<Progress> {
+    pub(super) async fn applied(&self, index: u64, deadline: Instant) -> Option<ApplyProgress> {
         let mut progress = self.machine.progress();
         if progress.current().index >= index {
             return Some(progress.current());
@@ -302,7 +302,11 @@ impl Core {
     }
 
     /// As [`Self::applied`], but a long apply extends the deadline.
-    pub(super) async fn readable(&self, index: u64, mut deadline: Instant) -> Option<Progress> {
+    pub(super) async fn readable(
+        &self,
+        index: u64,
+        mut deadline: Instant,
+    ) -> Option<ApplyProgress> {
         loop {
             let applied = self.applied(index, deadline).await;
             if applied.is_some() || !self.is_in_long_apply() {

@@ -285,7 +285,8 @@ impl Lifecycle {
             }
         });
         crash_point!("member_after");
-        let is_member = |_: &state_machine::Progress| core.machine.position().has_member(core.id);
+        let is_member =
+            |_: &state_machine::ApplyProgress| core.machine.position().has_member(core.id);
         if progress.wait_for(is_member).await.is_ok() {
             self.note(|identity| identity.member = true);
             crash_point!("member_noted");

@@ -3,7 +3,7 @@
 use kvd_core::storage::Caps;
 
 use crate::metrics::status::Throttling;
-use crate::raft::apply::state_machine::{Limit, StateMachine};
+use crate::raft::apply::state_machine::{BacklogLimit, StateMachine};
 
 /// The engine whose checkpoints write only the changes.
 const LSM_ENGINE: &str = "fjall";
@@ -23,16 +23,16 @@ pub(super) fn throttling(machine: &StateMachine) -> Throttling {
     }
 }
 
-fn name(limit: Limit) -> &'static str {
+fn name(limit: BacklogLimit) -> &'static str {
     match limit {
-        Limit::Memory => "memory",
-        Limit::RecoveryTarget => "recovery-target",
-        Limit::DiskSpace => "disk-space",
+        BacklogLimit::Memory => "memory",
+        BacklogLimit::RecoveryTarget => "recovery-target",
+        BacklogLimit::DiskSpace => "disk-space",
     }
 }
 
 /// Has no commas, since clients split INFO's values at them.
-fn remedy(limit: Limit, engine: &str, caps: Caps, backlog_bytes_max: usize) -> String {
+fn remedy(limit: BacklogLimit, engine: &str, caps: Caps, backlog_bytes_max: usize) -> String {
     let budget_helps = caps.contains(Caps::DURABLE.with(Caps::VIEW))
         || backlog_bytes_max < SMALL_BACKLOG_BYTES_MAX;
     let faster = match engine {
@@ -41,10 +41,10 @@ fn remedy(limit: Limit, engine: &str, caps: Caps, backlog_bytes_max: usize) -> S
         _ => format!("use {LSM_ENGINE} or a faster disk"),
     };
     match limit {
-        Limit::DiskSpace => "free disk space or enlarge the volume".to_owned(),
-        Limit::RecoveryTarget => format!("raise --recovery-target or {faster}"),
-        Limit::Memory if budget_helps => format!("raise --maxmemory or {faster}"),
-        Limit::Memory => faster,
+        BacklogLimit::DiskSpace => "free disk space or enlarge the volume".to_owned(),
+        BacklogLimit::RecoveryTarget => format!("raise --recovery-target or {faster}"),
+        BacklogLimit::Memory if budget_helps => format!("raise --maxmemory or {faster}"),
+        BacklogLimit::Memory => faster,
     }
 }
 
@@ -63,22 +63,39 @@ mod tests {
             "faster disk",
         ];
         for (limit, engine, caps, named) in [
-            (Limit::Memory, "redb", full, "--maxmemory,fjall,faster disk"),
-            (Limit::Memory, "fjall", full, "--maxmemory,faster disk"),
-            (Limit::Memory, "sled", Caps::DURABLE, "fjall,faster disk"),
-            (Limit::Memory, "memory", Caps::VIEW, ""),
             (
-                Limit::RecoveryTarget,
+                BacklogLimit::Memory,
+                "redb",
+                full,
+                "--maxmemory,fjall,faster disk",
+            ),
+            (
+                BacklogLimit::Memory,
+                "fjall",
+                full,
+                "--maxmemory,faster disk",
+            ),
+            (
+                BacklogLimit::Memory,
+                "sled",
+                Caps::DURABLE,
+                "fjall,faster disk",
+            ),
+            (BacklogLimit::Memory, "memory", Caps::VIEW, ""),
+            (
+                BacklogLimit::RecoveryTarget,
                 "fjall",
                 full,
                 "--recovery-target,faster disk",
             ),
-            (Limit::DiskSpace, "redb", full, "space"),
+            (BacklogLimit::DiskSpace, "redb", full, "space"),
         ] {
             let remedy = remedy(limit, engine, caps, SMALL_BACKLOG_BYTES_MAX);
             let found: Vec<_> = words.into_iter().filter(|it| remedy.contains(it)).collect();
             assert_eq!(found.join(","), named, "{remedy}");
         }
-        assert!(remedy(Limit::Memory, "sled", Caps::DURABLE, 1 << 20).contains("--maxmemory"));
+        assert!(
+            remedy(BacklogLimit::Memory, "sled", Caps::DURABLE, 1 << 20).contains("--maxmemory")
+        );
     }
 }

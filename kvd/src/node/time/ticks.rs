@@ -16,7 +16,7 @@ use crate::node::core::{Core, Leadership};
 use crate::node::membership::feature_level::Levels;
 use crate::node::write::Proposer;
 use crate::raft::apply::entries::batch::{META_INDEX, META_RESET_TIME};
-use crate::raft::apply::state_machine::Progress;
+use crate::raft::apply::state_machine::ApplyProgress;
 use crate::raft::entry::GroupBuilder;
 use crate::{env, outcome};
 
@@ -164,7 +164,7 @@ impl Ticker {
     /// Reads a time from the expiry index, on a worker. `None` if the index is empty.
     async fn read_expiry_time(
         &self,
-        progress: &Progress,
+        progress: &ApplyProgress,
         read: impl FnOnce(&View<'_>) -> Result<Option<u64>, Failure> + Send + 'static,
     ) -> Option<u64> {
         if !progress.expiring {

@@ -14,7 +14,9 @@ use crate::node::core::Core;
 use crate::push::Audience;
 use crate::raft::apply::entries::executor::Stop;
 use crate::raft::apply::scripts::precomputed::Overlay;
-use crate::raft::apply::scripts::rehearsal::{Base, Control, Prepared, Rehearsal};
+use crate::raft::apply::scripts::rehearsal::{
+    PreparedEntry, Rehearsal, RehearsalBase, RehearsalControl,
+};
 use crate::raft::entry::{Group, Stamp};
 use crate::scripting::{Allowance, ScriptContext, Scripts};
 
@@ -61,8 +63,8 @@ impl ScriptRunner {
         stamp: Stamp,
         groups: Vec<Group>,
         overlays: Vec<Arc<Overlay>>,
-        control: Arc<Control>,
-    ) -> Option<(Result<Prepared, Stop>, Duration)> {
+        control: Arc<RehearsalControl>,
+    ) -> Option<(Result<PreparedEntry, Stop>, Duration)> {
         let began = Instant::now();
         // Not the whole core: a script that is still running must not keep the log open.
         let (disk, store) = (self.core.disk.clone(), self.core.machine.store().clone());
@@ -71,7 +73,7 @@ impl ScriptRunner {
         let expiry_floor = self.core.machine.expiry_floor();
         let bytes = script_bytes_max(self.core.settings.limits.group_bytes_max);
         let count = groups.len();
-        let run = move |control: &Control| {
+        let run = move |control: &RehearsalControl| {
             let started = Instant::now();
             let allowance = Allowance {
                 bytes,
@@ -91,7 +93,7 @@ impl ScriptRunner {
                 entry_bytes: ENTRY_BYTES_MAX,
                 control,
             };
-            let base = Base {
+            let base = RehearsalBase {
                 store: &store,
                 expiry_floor,
                 overlays: &overlays,
@@ -105,7 +107,7 @@ impl ScriptRunner {
             && self.core.machine.applies_in_place()
             && !self.audience.monitors().any();
         let in_place = is_in_place
-            .then(|| run(&Control::until(began + IN_PLACE_TIME_MAX)))
+            .then(|| run(&RehearsalControl::until(began + IN_PLACE_TIME_MAX)))
             .filter(|(prepared, _)| prepared.as_ref().is_ok_and(|it| it.groups.len() == count));
         let (prepared, is_short) = match in_place {
             Some(done) => done,

@@ -20,7 +20,7 @@ use crate::node::core::Leadership;
 use crate::node::write::Proposer;
 use crate::raft::apply::entries::batch::resets_time;
 use crate::raft::apply::entries::executor::Stop;
-use crate::raft::apply::scripts::rehearsal::{Control, Prepared, has_scripts};
+use crate::raft::apply::scripts::rehearsal::{PreparedEntry, RehearsalControl, has_scripts};
 use crate::raft::entry::{Group, Stamp};
 
 /// A batch that still runs this long after its entry began is slow.
@@ -39,7 +39,7 @@ impl ScriptClock {
 /// Keeps the clock running, and stops the worker when it is dropped.
 struct Run<'a> {
     clock: &'a ScriptClock,
-    control: Arc<Control>,
+    control: Arc<RehearsalControl>,
 }
 
 impl<'a> Run<'a> {
@@ -113,7 +113,7 @@ impl Proposer {
         jobs: &mut Vec<Job>,
         groups: Vec<Group>,
         turn: &mut Turn,
-    ) -> Option<(Prepared, Duration)> {
+    ) -> Option<(PreparedEntry, Duration)> {
         let (run, kills) = (
             Run::start(&self.script_clock),
             self.runner.scripts().running.kills(),

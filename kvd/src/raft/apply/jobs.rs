@@ -14,15 +14,15 @@ use super::checkpoints::flusher::Flusher;
 use super::entries::digests::Digests;
 use super::entries::executor::{Executor, Stop};
 use super::position::Position;
-use super::progress::{Observer, Shared};
-use super::scripts::prepared::Guard;
+use super::progress::{Observer, WorkerState};
+use super::scripts::prepared::ScriptGuard;
 use crate::exit_code;
 use crate::raft::log::LogStore;
 use crate::raft::snapshot::spool::{SnapshotMeta, Spool};
 use crate::raft::snapshot::{SnapshotDir, meta_of};
 use crate::raft::types::TypeConfig;
 
-pub(super) enum Job {
+pub(super) enum ApplyJob {
     Apply {
         batch: Vec<EntryResponder<TypeConfig>>,
         since: Instant,
@@ -52,9 +52,9 @@ pub(super) enum SnapshotJob {
 
 /// Runs one job. Returns `false` to stop the worker.
 pub(super) fn run(
-    job: Job,
+    job: ApplyJob,
     executor: &mut Executor,
-    shared: &Shared,
+    shared: &WorkerState,
     log: &LogStore,
     flusher: &Flusher,
     observer: &dyn Observer,
@@ -66,7 +66,7 @@ pub(super) fn run(
         false
     };
     match job {
-        Job::Apply { batch, since, done } => match apply(batch, executor, shared, observer) {
+        ApplyJob::Apply { batch, since, done } => match apply(batch, executor, shared, observer) {
             Ok(()) => {
                 log.phases().apply.note(since.elapsed());
                 drop(done.send(Ok(())));
@@ -77,7 +77,7 @@ pub(super) fn run(
             }
             Err(stop) => fail(stop.to_string(), done),
         },
-        Job::Reload { done } => match executor.reload() {
+        ApplyJob::Reload { done } => match executor.reload() {
             Ok(()) => {
                 let position = executor.position();
                 let installed = Some(position.index());
@@ -89,7 +89,7 @@ pub(super) fn run(
             }
             Err(error) => fail(format!("snapshot installation: {error}"), done),
         },
-        Job::Close { done } => {
+        ApplyJob::Close { done } => {
             let _ = done.send(());
             false
         }
@@ -99,13 +99,13 @@ pub(super) fn run(
 fn apply(
     batch: Vec<EntryResponder<TypeConfig>>,
     executor: &mut Executor,
-    shared: &Shared,
+    shared: &WorkerState,
     observer: &dyn Observer,
 ) -> Result<(), Stop> {
     crash_point!("apply_before");
     let entries = batch.iter().map(|(entry, _)| entry);
     let has_scripts = entries.clone().any(|entry| match &entry.payload {
-        EntryPayload::Normal(proposal) => Guard::ends(&proposal.bytes),
+        EntryPayload::Normal(proposal) => ScriptGuard::ends(&proposal.bytes),
         _ => false,
     });
     let outcomes = match has_scripts {

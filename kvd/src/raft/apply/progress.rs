@@ -16,7 +16,7 @@ use crate::routing::Routing;
 
 /// The state machine's progress.
 #[derive(Debug, Clone, Copy)]
-pub struct Progress {
+pub struct ApplyProgress {
     /// Index of the last applied entry.
     pub index: u64,
     /// Its term.
@@ -46,11 +46,11 @@ pub trait Observer: Send + Sync {
 }
 
 /// The state shared between the workers and the handle.
-pub(super) struct Shared {
+pub(super) struct WorkerState {
     pub(super) position: Mutex<Position>,
     /// The newest durable position: the purge floor.
     pub(super) durable: Mutex<Option<Position>>,
-    pub(super) progress: watch::Sender<Progress>,
+    pub(super) progress: watch::Sender<ApplyProgress>,
     /// An index, and the time before which no key expires in its state.
     pub(super) expiry_floor: Mutex<(u64, u64)>,
     pub(super) digests: Digests,
@@ -112,7 +112,7 @@ impl ApplyTiming {
     }
 }
 
-impl Shared {
+impl WorkerState {
     /// Raises the durable position. It never falls, as the log may be purged up to it.
     pub(super) fn set_durable(&self, position: Position) {
         let mut durable = self.durable.lock().expect("no panic while held");
@@ -147,7 +147,7 @@ impl Shared {
             false => now.checked_sub(behind).unwrap_or(now),
         };
         let installed = installed.unwrap_or(before.installed);
-        self.progress.send_replace(Progress {
+        self.progress.send_replace(ApplyProgress {
             index: position.index(),
             term: position.log_id.map_or(0, |id| id.leader_id.term),
             time_ms: position.time_ms,

@@ -18,14 +18,15 @@ use tokio::time::Instant;
 
 use super::checkpoints::flusher::Flusher;
 pub use super::checkpoints::recovery::recover;
-pub(crate) use super::checkpoints::schedule::Limit;
+pub(crate) use super::checkpoints::schedule::BacklogLimit;
 use super::checkpoints::stalls::Stalled;
 use super::entries::digests::Digests;
 use super::entries::executor::Executor;
-use super::jobs::{Job, SnapshotJob, run, spool};
+use super::jobs::{ApplyJob, SnapshotJob, run, spool};
 use super::position::Position;
-use super::progress::Shared;
-pub use super::progress::{Observer, Progress};
+pub(crate) use super::progress::ApplyProgress;
+use super::progress::WorkerState;
+pub use super::progress::{ApplyProgress as Progress, Observer};
 use super::scripts::precomputed::Precomputed;
 use crate::env::{self, BoxFuture, Env, Worker, Workers};
 use crate::raft::log::{Hold, LogStore};
@@ -55,11 +56,11 @@ struct Inner {
     store: Arc<Store>,
     log: LogStore,
     workers: Arc<dyn Workers>,
-    apply: Worker<Job>,
+    apply: Worker<ApplyJob>,
     flusher: Flusher,
     snapshots: Worker<SnapshotJob>,
     dir: Arc<SnapshotDir>,
-    shared: Arc<Shared>,
+    shared: Arc<WorkerState>,
     precomputed: Arc<Precomputed>,
     /// Small batches may be applied on Raft's thread.
     in_place: AtomicBool,
@@ -87,7 +88,7 @@ impl StateMachine {
     ) -> Self {
         let position = executor.position().clone();
         let precomputed = executor.precomputed().clone();
-        let progress = watch::Sender::new(Progress {
+        let progress = watch::Sender::new(ApplyProgress {
             index: position.index(),
             term: position.log_id.map_or(0, |id| id.leader_id.term),
             time_ms: position.time_ms,
@@ -98,7 +99,7 @@ impl StateMachine {
             expiring: true,
         });
         log.set_purge_floor(durable.as_ref().map_or(0, Position::index));
-        let shared = Arc::new(Shared {
+        let shared = Arc::new(WorkerState {
             position: Mutex::new(position),
             durable: Mutex::new(durable),
             progress,
@@ -186,7 +187,7 @@ impl StateMachine {
     }
 
     /// Watches the apply progress.
-    pub fn progress(&self) -> watch::Receiver<Progress> {
+    pub fn progress(&self) -> watch::Receiver<ApplyProgress> {
         self.inner.shared.progress.subscribe()
     }
 
@@ -401,7 +402,7 @@ impl StateMachine {
     /// The engine failed.
     pub async fn close(&self) -> io::Result<()> {
         self.inner.closed.store(true, Ordering::Release);
-        let asked = self.inner.apply.ask(|done| Job::Close { done });
+        let asked = self.inner.apply.ask(|done| ApplyJob::Close { done });
         asked.await.ok_or_else(ended)?;
         self.inner.flusher.close().await
     }
@@ -441,7 +442,7 @@ impl StateMachine {
             self.inner.flusher.room().await?;
             let (done, wait) = oneshot::channel();
             let since = Instant::now();
-            let job = Job::Apply { batch, since, done };
+            let job = ApplyJob::Apply { batch, since, done };
             if bytes <= IN_PLACE_BYTES_MAX && self.applies_in_place() {
                 self.inner.apply.run(job);
             } else {
@@ -519,7 +520,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
             tracing::warn!(?own, "ignored a snapshot that is not newer than the state");
             return Ok(());
         }
-        let asked = self.inner.apply.ask(|done| Job::Reload { done });
+        let asked = self.inner.apply.ask(|done| ApplyJob::Reload { done });
         asked.await.ok_or_else(ended)?
     }
 

@@ -14,13 +14,13 @@ use kvd_core::storage::{self, Caps, ErrorKind, Store};
 use tokio::sync::{oneshot, watch};
 use tokio::time::{Instant, sleep};
 
-use super::schedule::Checkpoints;
+use super::schedule::CheckpointSchedule;
 use super::stalls::{Stalled, Stalls};
 use super::throttle::Throttle;
 use crate::env::{Env, Worker};
 use crate::exit_code;
 use crate::raft::apply::position::Position;
-use crate::raft::apply::progress::{Observer, Shared};
+use crate::raft::apply::progress::{Observer, WorkerState};
 use crate::raft::log::LogStore;
 use crate::raft::snapshot;
 use crate::raft::snapshot::spool::Spool;
@@ -29,7 +29,7 @@ use crate::raft::types::LogId;
 /// Sweep steps per job; flushes get their turn between jobs.
 const SWEEP_STEPS: usize = 16;
 
-enum Job {
+enum FlushJob {
     Checkpoint,
     FlushAll {
         done: oneshot::Sender<bool>,
@@ -60,14 +60,14 @@ enum Job {
 /// The handle of the worker; cheap to clone.
 #[derive(Clone)]
 pub(crate) struct Flusher {
-    worker: Worker<Job>,
+    worker: Worker<FlushJob>,
     asked: Arc<AtomicBool>,
     checkpointing: Arc<AtomicBool>,
     stalls: Arc<Stalls>,
     store: Arc<Store>,
     throttle: Arc<Throttle>,
     room: Room,
-    checkpoints: Arc<Checkpoints>,
+    checkpoints: Arc<CheckpointSchedule>,
 }
 
 /// Notified when the backlog shrinks; true once the flusher has stopped.
@@ -76,12 +76,12 @@ type Room = watch::Sender<bool>;
 /// The worker's state.
 struct FlushWorker {
     store: Arc<Store>,
-    shared: Arc<Shared>,
+    shared: Arc<WorkerState>,
     log: LogStore,
     observer: Arc<dyn Observer>,
     throttle: Arc<Throttle>,
     room: Room,
-    checkpoints: Arc<Checkpoints>,
+    checkpoints: Arc<CheckpointSchedule>,
     checkpointing: Arc<AtomicBool>,
     sweeper: Sweeper,
 }
@@ -90,7 +90,7 @@ impl Flusher {
     pub(in crate::raft::apply) fn start(
         env: &Env,
         store: Arc<Store>,
-        shared: Arc<Shared>,
+        shared: Arc<WorkerState>,
         log: LogStore,
         observer: Arc<dyn Observer>,
         replayed: Duration,
@@ -99,7 +99,7 @@ impl Flusher {
         let asked = Arc::new(AtomicBool::new(false));
         let checkpointing = Arc::new(AtomicBool::new(false));
         let throttle = Arc::<Throttle>::default();
-        let checkpoints = Arc::new(Checkpoints::new(store.clone(), replayed));
+        let checkpoints = Arc::new(CheckpointSchedule::new(store.clone(), replayed));
         let mut state = FlushWorker {
             store: store.clone(),
             shared,
@@ -114,7 +114,7 @@ impl Flusher {
         let again = asked.clone();
         let worker = Worker::start(&*env.workers, "kvd-store", move |jobs| {
             for job in jobs {
-                if matches!(job, Job::Checkpoint) {
+                if matches!(job, FlushJob::Checkpoint) {
                     again.store(false, Ordering::Release);
                 }
                 state.throttle.flush_started(Instant::now());
@@ -150,7 +150,7 @@ impl Flusher {
     /// Schedules a checkpoint if one is due.
     fn wake(&self) {
         if self.checkpoints.is_due() && !self.asked.swap(true, Ordering::AcqRel) {
-            self.worker.submit(Job::Checkpoint);
+            self.worker.submit(FlushJob::Checkpoint);
         }
     }
 
@@ -196,26 +196,26 @@ impl Flusher {
 
     /// Flushes everything and runs one sweep step; returns whether more is left to sweep.
     pub(crate) async fn store_all(&self) -> bool {
-        let asked = self.worker.ask(|done| Job::FlushAll { done });
+        let asked = self.worker.ask(|done| FlushJob::FlushAll { done });
         asked.await.unwrap_or(false)
     }
 
     /// Deletes some garbage; returns whether more is left.
     pub(crate) async fn sweep(&self) -> bool {
-        let asked = self.worker.ask(|done| Job::Sweep { done });
+        let asked = self.worker.ask(|done| FlushJob::Sweep { done });
         asked.await.unwrap_or(false)
     }
 
     /// Merges one key range of the deltas if that is due, or with `all` if there is any; returns
     /// whether it did.
     pub(crate) async fn merge(&self, all: bool) -> bool {
-        let asked = self.worker.ask(|done| Job::Merge { all, done });
+        let asked = self.worker.ask(|done| FlushJob::Merge { all, done });
         asked.await.unwrap_or(false)
     }
 
     /// Compacts the engine. Changes accumulate in the table meanwhile.
     pub(crate) async fn compact(&self) -> io::Result<()> {
-        let asked = self.worker.ask(|done| Job::Compact { done });
+        let asked = self.worker.ask(|done| FlushJob::Compact { done });
         asked.await.ok_or_else(ended)?
     }
 
@@ -244,20 +244,22 @@ impl Flusher {
 
     /// Makes the applied state durable.
     pub(crate) async fn sync(&self) -> io::Result<Position> {
-        let asked = self.worker.ask(|done| Job::Sync { done });
+        let asked = self.worker.ask(|done| FlushJob::Sync { done });
         asked.await.ok_or_else(ended)?
     }
 
     /// Installs a snapshot unless the state, which ends at `own`, is as new; returns whether it
     /// did. Nothing may be applied meanwhile.
     pub(crate) async fn install(&self, spool: Spool, own: Option<LogId>) -> io::Result<bool> {
-        let asked = self.worker.ask(|done| Job::Install { spool, own, done });
+        let asked = self
+            .worker
+            .ask(|done| FlushJob::Install { spool, own, done });
         asked.await.ok_or_else(ended)?
     }
 
     /// Flushes everything and closes the engine.
     pub(crate) async fn close(&self) -> io::Result<()> {
-        let asked = self.worker.ask(|done| Job::Close { done });
+        let asked = self.worker.ask(|done| FlushJob::Close { done });
         asked.await.ok_or_else(ended)?
     }
 
@@ -281,26 +283,26 @@ fn exit_code_of(error: &storage::Error) -> i32 {
 
 impl FlushWorker {
     /// Runs one job. Returns `false` to stop the worker.
-    fn run(&mut self, job: Job) -> bool {
+    fn run(&mut self, job: FlushJob) -> bool {
         match job {
             // The previous job has flushed these changes already.
-            Job::Checkpoint if !self.checkpoints.is_due() => true,
-            Job::Checkpoint => self.checkpoint(None),
-            Job::FlushAll { done } => match self.store_all() {
+            FlushJob::Checkpoint if !self.checkpoints.is_due() => true,
+            FlushJob::Checkpoint => self.checkpoint(None),
+            FlushJob::FlushAll { done } => match self.store_all() {
                 Ok(()) => self.sweep(1, done),
                 Err(error) => self.engine_failed(&error),
             },
-            Job::Sweep { done } => self.sweep(SWEEP_STEPS, done),
-            Job::Merge { all, done } => match self.store.merge_deltas(all) {
+            FlushJob::Sweep { done } => self.sweep(SWEEP_STEPS, done),
+            FlushJob::Merge { all, done } => match self.store.merge_deltas(all) {
                 Ok(merged) => {
                     let _ = done.send(merged);
                     true
                 }
                 Err(error) => self.engine_failed(&error),
             },
-            Job::Compact { done } => self.compact(done),
-            Job::Sync { done } => self.checkpoint(Some(done)),
-            Job::Install { spool, own, done } => {
+            FlushJob::Compact { done } => self.compact(done),
+            FlushJob::Sync { done } => self.checkpoint(Some(done)),
+            FlushJob::Install { spool, own, done } => {
                 crash_point!("install_before");
                 match snapshot::install_beyond(own, &spool.path, &self.store) {
                     Ok(installed) => {
@@ -323,7 +325,7 @@ impl FlushWorker {
                     }
                 }
             }
-            Job::Close { done } => {
+            FlushJob::Close { done } => {
                 let stored = self.store_all();
                 crash_point!("engine_close_before");
                 let closed = stored.and_then(|()| self.store.engine().close());

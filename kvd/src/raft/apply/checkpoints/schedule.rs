@@ -63,26 +63,30 @@ fn cold_key_time_among(entries: usize) -> Duration {
 
 /// What bounds the backlog.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Limit {
+pub(crate) enum BacklogLimit {
     Memory,
     RecoveryTarget,
     DiskSpace,
 }
 
-impl Limit {
-    pub(super) const ALL: [Limit; 3] = [Limit::Memory, Limit::RecoveryTarget, Limit::DiskSpace];
+impl BacklogLimit {
+    pub(super) const ALL: [BacklogLimit; 3] = [
+        BacklogLimit::Memory,
+        BacklogLimit::RecoveryTarget,
+        BacklogLimit::DiskSpace,
+    ];
 }
 
 /// Tracks what a crash would lose from the engine.
-pub(super) struct Checkpoints {
+pub(super) struct CheckpointSchedule {
     store: Arc<Store>,
     /// A volatile engine loses everything, whatever is done.
     is_durable: bool,
-    state: Mutex<State>,
+    state: Mutex<ScheduleState>,
 }
 
 #[derive(Clone, Copy, Default)]
-struct State {
+struct ScheduleState {
     target: Duration,
     /// The total replay work that was applied, flushed and synced.
     applied: Duration,
@@ -102,7 +106,7 @@ struct State {
 
 /// A quantity that makes a checkpoint due, and stops writes at its limit.
 struct Gauge {
-    limit: Limit,
+    limit: BacklogLimit,
     now: f64,
     due: f64,
     max: f64,
@@ -125,28 +129,28 @@ impl Gauge {
     }
 }
 
-impl Checkpoints {
+impl CheckpointSchedule {
     /// `replayed` is the work of the replay at the start.
     pub(super) fn new(store: Arc<Store>, replayed: Duration) -> Self {
         let counters = store.counters();
-        let mut state = State {
+        let mut state = ScheduleState {
             target: Values::default().recovery_target,
             applied: replayed,
             cold_key_time: cold_key_time(&store),
             synced_changes: counters.flushed_changes,
             changes_max: u64::MAX,
             inherited_changes: counters.changes - counters.flushed_changes,
-            ..State::default()
+            ..ScheduleState::default()
         };
         state.inherited = state.replay_time(&counters);
-        Checkpoints {
+        CheckpointSchedule {
             is_durable: store.engine().caps().contains(Caps::DURABLE),
             store,
             state: Mutex::new(state),
         }
     }
 
-    fn lock(&self) -> MutexGuard<'_, State> {
+    fn lock(&self) -> MutexGuard<'_, ScheduleState> {
         self.state.lock().expect("no panic while held")
     }
 
@@ -202,7 +206,7 @@ impl Checkpoints {
 
     fn gauges(&self, counters: &Counters) -> impl Iterator<Item = Gauge> + use<> {
         let memory = Gauge {
-            limit: Limit::Memory,
+            limit: BacklogLimit::Memory,
             now: counters.unflushed.bytes as f64,
             due: counters.flush_bytes as f64,
             max: counters.unflushed_bytes_max as f64,
@@ -210,14 +214,14 @@ impl Checkpoints {
         let state = *self.lock();
         let limit = state.target.as_secs_f64() * REPLAY_SHARE;
         let time = Gauge {
-            limit: Limit::RecoveryTarget,
+            limit: BacklogLimit::RecoveryTarget,
             now: state.replay_time(counters).as_secs_f64(),
             due: limit * DUE_SHARE,
             max: limit,
         };
         let room = state.changes_max;
         let disk = Gauge {
-            limit: Limit::DiskSpace,
+            limit: BacklogLimit::DiskSpace,
             now: counters.changes.saturating_sub(state.synced_changes) as f64,
             due: (room / 2).max(room.min(LIMITED_CHANGES)) as f64,
             max: room as f64,
@@ -243,11 +247,11 @@ impl Checkpoints {
     }
 
     /// The limit that causes the [`pressure`](Self::pressure), or else is the closest to being due.
-    pub(super) fn tightest(&self) -> Limit {
+    pub(super) fn tightest(&self) -> BacklogLimit {
         let rank = |gauge: &Gauge| gauge.pressure() + (gauge.now / gauge.due).min(1.0);
         let gauges = self.gauges(&self.store.counters());
         let tightest = gauges.max_by(|a, b| rank(a).total_cmp(&rank(b)));
-        tightest.map_or(Limit::Memory, |gauge| gauge.limit)
+        tightest.map_or(BacklogLimit::Memory, |gauge| gauge.limit)
     }
 
     /// 0 until a checkpoint is due, and 1 when applying must wait for it.
@@ -257,7 +261,7 @@ impl Checkpoints {
     }
 }
 
-impl State {
+impl ScheduleState {
     fn replay_time(&self, counters: &Counters) -> Duration {
         let keys = counters.unflushed.changes + self.flushed_keys;
         self.applied - self.synced + self.cold_key_time.mul_f64(keys as f64)

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::schedule::Limit;
+use super::schedule::BacklogLimit;
 
 /// The share covers this many whole seconds, and the current one.
 const WINDOW_SECONDS: u64 = 60;
@@ -19,19 +19,19 @@ pub(crate) struct Stalled {
     /// The share of the last minute, or of a shorter uptime, from 0 to 1.
     pub(crate) share: f64,
     /// The limit that caused most of that share; `None` if it is 0.
-    pub(crate) limit: Option<Limit>,
+    pub(crate) limit: Option<BacklogLimit>,
 }
 
 /// The waits of the one task that applies entries.
-pub(super) struct Stalls(Mutex<State>);
+pub(super) struct Stalls(Mutex<StallState>);
 
-struct State {
+struct StallState {
     started: Instant,
     total: Duration,
     /// The running wait, and the uptime until which it has been counted.
-    running: Option<(Limit, Duration)>,
-    /// The waits for each of [`Limit::ALL`] by second of uptime, oldest first.
-    seconds: VecDeque<(u64, [Duration; Limit::ALL.len()])>,
+    running: Option<(BacklogLimit, Duration)>,
+    /// The waits for each of [`BacklogLimit::ALL`] by second of uptime, oldest first.
+    seconds: VecDeque<(u64, [Duration; BacklogLimit::ALL.len()])>,
 }
 
 /// A wait, which ends when this is dropped.
@@ -39,7 +39,7 @@ pub(super) struct Stall<'a>(&'a Stalls);
 
 impl Stalls {
     pub(super) fn new() -> Self {
-        Stalls(Mutex::new(State {
+        Stalls(Mutex::new(StallState {
             started: Instant::now(),
             total: Duration::ZERO,
             running: None,
@@ -48,14 +48,14 @@ impl Stalls {
     }
 
     /// The state with the running wait counted up to now, and the uptime.
-    fn current(&self) -> (MutexGuard<'_, State>, Duration) {
+    fn current(&self) -> (MutexGuard<'_, StallState>, Duration) {
         let mut state = self.0.lock().expect("no panic while held");
         let uptime = state.started.elapsed();
         state.advance(uptime);
         (state, uptime)
     }
 
-    pub(super) fn begin(&self, limit: Limit) -> Stall<'_> {
+    pub(super) fn begin(&self, limit: BacklogLimit) -> Stall<'_> {
         let (mut state, uptime) = self.current();
         state.running = Some((limit, uptime));
         Stall(self)
@@ -68,7 +68,7 @@ impl Stalls {
     /// Includes a wait that has not ended.
     pub(super) fn report(&self) -> Stalled {
         let (state, uptime) = self.current();
-        let waits = Limit::ALL.map(|limit| {
+        let waits = BacklogLimit::ALL.map(|limit| {
             let seconds = state.seconds.iter();
             let waited: Duration = seconds.map(|(_, waits)| waits[limit as usize]).sum();
             (waited, limit)
@@ -96,7 +96,7 @@ fn window_start(uptime: Duration) -> Duration {
     Duration::from_secs(uptime.as_secs().saturating_sub(WINDOW_SECONDS))
 }
 
-impl State {
+impl StallState {
     fn advance(&mut self, uptime: Duration) {
         let start = window_start(uptime);
         self.seconds
@@ -126,7 +126,7 @@ mod tests {
 
     use super::*;
 
-    fn stalled(total_s: u64, share: f64, limit: Option<Limit>) -> Stalled {
+    fn stalled(total_s: u64, share: f64, limit: Option<BacklogLimit>) -> Stalled {
         Stalled {
             total: Duration::from_secs(total_s),
             share,
@@ -143,14 +143,23 @@ mod tests {
         let stalls = Stalls::new();
         assert_eq!(stalls.report(), stalled(0, 0.0, None));
         pass(10).await;
-        let stall = stalls.begin(Limit::DiskSpace);
+        let stall = stalls.begin(BacklogLimit::DiskSpace);
         pass(10).await;
-        assert_eq!(stalls.report(), stalled(10, 0.5, Some(Limit::DiskSpace)));
+        assert_eq!(
+            stalls.report(),
+            stalled(10, 0.5, Some(BacklogLimit::DiskSpace))
+        );
         pass(1000).await;
-        assert_eq!(stalls.report(), stalled(1010, 1.0, Some(Limit::DiskSpace)));
+        assert_eq!(
+            stalls.report(),
+            stalled(1010, 1.0, Some(BacklogLimit::DiskSpace))
+        );
         drop(stall);
         pass(45).await;
-        assert_eq!(stalls.report(), stalled(1010, 0.25, Some(Limit::DiskSpace)));
+        assert_eq!(
+            stalls.report(),
+            stalled(1010, 0.25, Some(BacklogLimit::DiskSpace))
+        );
         pass(15).await;
         assert_eq!(stalls.report(), stalled(1010, 0.0, None));
     }
@@ -159,9 +168,13 @@ mod tests {
     async fn the_limit_with_the_longest_recent_waits_is_named() {
         let stalls = Stalls::new();
         for (limit, seconds, named) in [
-            (Limit::Memory, 40, Limit::Memory),
-            (Limit::RecoveryTarget, 20, Limit::Memory),
-            (Limit::RecoveryTarget, 15, Limit::RecoveryTarget),
+            (BacklogLimit::Memory, 40, BacklogLimit::Memory),
+            (BacklogLimit::RecoveryTarget, 20, BacklogLimit::Memory),
+            (
+                BacklogLimit::RecoveryTarget,
+                15,
+                BacklogLimit::RecoveryTarget,
+            ),
         ] {
             let _stall = stalls.begin(limit);
             pass(seconds).await;

@@ -13,7 +13,7 @@ use openraft::storage::{EntryResponder, RaftStateMachine as _};
 use tempfile::TempDir;
 
 use super::replay::replay;
-use super::schedule::{Checkpoints, Limit};
+use super::schedule::{BacklogLimit, CheckpointSchedule};
 use crate::env::{Threads, Watched as _};
 use crate::exit_code;
 use crate::raft::apply::entries::executor::Executor;
@@ -172,7 +172,7 @@ async fn apply_blocks_at_the_unflushed_limit_until_a_flush_ends() {
     let before = watched.stalled().total;
     assert!(watched.is_checkpointing());
     assert!(watched.stalled().total > before);
-    assert_eq!(watched.stalled().limit, Some(Limit::Memory));
+    assert_eq!(watched.stalled().limit, Some(BacklogLimit::Memory));
     barrier.open();
     applying.await;
     // It stops growing once it has ended.
@@ -344,9 +344,9 @@ async fn apply_after_close_is_ignored() {
     assert_eq!(machine.position().index(), 1);
 }
 
-fn checkpoints(replayed: Duration) -> Checkpoints {
+fn checkpoints(replayed: Duration) -> CheckpointSchedule {
     let store = Arc::new(Store::new(Arc::new(MemoryEngine::new())));
-    Checkpoints::new(store, replayed)
+    CheckpointSchedule::new(store, replayed)
 }
 
 #[test]
@@ -356,7 +356,7 @@ fn the_recovery_target_decides_when_a_checkpoint_is_due() {
     assert!(!checkpoints.is_due() && checkpoints.pressure() == 0.0);
     assert!(checkpoints.has_reached(0.75) && !checkpoints.has_reached(0.8));
     checkpoints.set_target(Duration::from_secs(6));
-    assert_eq!(checkpoints.tightest(), Limit::RecoveryTarget);
+    assert_eq!(checkpoints.tightest(), BacklogLimit::RecoveryTarget);
     assert!(checkpoints.is_due() && checkpoints.pressure() < 1.0);
     // Work that arrives during the checkpoint stops at the target, and is left after it.
     let covered = checkpoints.applied();

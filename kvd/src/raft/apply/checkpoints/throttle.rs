@@ -32,10 +32,10 @@ const BYTE_FIRST_S: f64 = 1.0 / (64 << 20) as f64;
 
 /// Tracks the flush rate and the apply rate.
 #[derive(Debug, Default)]
-pub(super) struct Throttle(Mutex<State>);
+pub(super) struct Throttle(Mutex<ThrottleState>);
 
 #[derive(Debug, Default)]
-struct State {
+struct ThrottleState {
     /// The moving average of seconds per flushed byte.
     byte_s: Option<f64>,
     busy: Option<Busy>,
@@ -56,7 +56,7 @@ struct Busy {
 }
 
 impl Throttle {
-    fn lock(&self) -> std::sync::MutexGuard<'_, State> {
+    fn lock(&self) -> std::sync::MutexGuard<'_, ThrottleState> {
         self.0.lock().expect("no panic while held")
     }
 

@@ -71,7 +71,7 @@ impl From<Failure> for GroupError {
 }
 
 /// The commands of a batch that are left, and the replies so far.
-struct Progress<'g> {
+struct RunningBatch<'g> {
     commands: Commands<'g>,
     seed: u64,
     replies: Vec<Reply>,
@@ -79,7 +79,7 @@ struct Progress<'g> {
     room: usize,
 }
 
-impl Progress<'_> {
+impl RunningBatch<'_> {
     fn call<'a>(&self, args: &'a [&'a [u8]]) -> Call<'a> {
         Call {
             args,
@@ -157,7 +157,7 @@ pub(crate) fn run_group(
         txn.set_used();
     }
     let start = txn.savepoint();
-    let mut progress = Progress {
+    let mut progress = RunningBatch {
         commands: group.commands(),
         seed,
         replies: Vec::with_capacity(group.len()),

@@ -27,7 +27,7 @@ use crate::push::Audience;
 use crate::raft::apply::checkpoints::schedule::replay_work;
 use crate::raft::apply::position::Position;
 use crate::raft::apply::scripts::precomputed::{Computed, Precomputed};
-use crate::raft::apply::scripts::prepared::Guard;
+use crate::raft::apply::scripts::prepared::ScriptGuard;
 use crate::raft::entry;
 use crate::raft::entry::{Group, Stamp};
 use crate::raft::types::{Applied, Entry, StoredMembership, proposal_bytes};
@@ -59,7 +59,7 @@ pub enum Stop {
 /// The single writer of a store.
 pub struct Executor {
     store: Arc<Store>,
-    progress: Progress,
+    cursor: ApplyCursor,
     /// The keyspace's state, once it is known.
     databases: Option<Databases>,
     on_asked: OnAsked,
@@ -80,7 +80,7 @@ pub struct Executor {
 
 /// How far entries were applied.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Progress {
+pub(crate) struct ApplyCursor {
     position: Position,
     history: HistoryHash,
     /// Expired keys remain after the last batch of entries.
@@ -137,7 +137,7 @@ impl Executor {
     /// An engine error, or a mark of a newer version.
     pub fn new(store: Arc<Store>) -> Result<Self, Stop> {
         Ok(Executor {
-            progress: Progress::read(&store)?,
+            cursor: ApplyCursor::read(&store)?,
             store,
             databases: None,
             on_asked: Box::new(|_, _| Ok(())),
@@ -202,7 +202,7 @@ impl Executor {
 
     /// The index of the last applied entry with a timestamp; 0 if there was none.
     pub fn stamped(&self) -> u64 {
-        self.progress.stamped
+        self.cursor.stamped
     }
 
     /// The bytes written to the store since the last call.
@@ -222,12 +222,12 @@ impl Executor {
 
     /// The applied position.
     pub fn position(&self) -> &Position {
-        &self.progress.position
+        &self.cursor.position
     }
 
     /// Gives a state the membership that it lacks. The next entry's mark stores it.
     pub(crate) fn set_membership(&mut self, membership: StoredMembership) {
-        self.progress.position.membership = membership;
+        self.cursor.position.membership = membership;
     }
 
     /// Takes the results of entries that this node has executed before their append.
@@ -242,12 +242,12 @@ impl Executor {
 
     /// Whether expired keys remain after the last batch of entries.
     pub fn due_left(&self) -> bool {
-        self.progress.due_left
+        self.cursor.due_left
     }
 
     /// No key expires before this time.
     pub(crate) fn expiry_floor_ms(&self) -> u64 {
-        self.progress.expired_ms
+        self.cursor.expired_ms
     }
 
     /// Whether some keys may have an expiry.
@@ -271,8 +271,8 @@ impl Executor {
     ///
     /// As for [`new`](Self::new).
     pub fn reload(&mut self) -> Result<(), Stop> {
-        self.progress = Progress::read(&self.store)?;
-        self.progress.stamped = self.position().index();
+        self.cursor = ApplyCursor::read(&self.store)?;
+        self.cursor.stamped = self.position().index();
         self.databases = None;
         self.precomputed.discard_through(u64::MAX);
         self.publish_shard()?;
@@ -302,17 +302,17 @@ impl Executor {
             // Decided once, because clients change it at any time.
             let with_events = wants_events(&self.audience);
             let precomputed = self.precomputed.take(entry);
-            let (changes, progress) = match precomputed {
+            let (changes, cursor) = match precomputed {
                 Some(computed) if computed.has_events == with_events => {
                     entries.next();
                     self.adopt(entry, computed, &mut outcomes)?
                 }
                 _ => self.execute(&mut entries, with_events, &mut outcomes)?,
             };
-            self.show(changes, progress, &outcomes[first..])?;
+            self.show(changes, cursor, &outcomes[first..])?;
             self.precomputed.discard_through(self.position().index());
             if outcomes.last().is_some_and(|outcome| outcome.asked) {
-                (self.on_asked)(&self.progress.position, &self.store)?;
+                (self.on_asked)(&self.cursor.position, &self.store)?;
             }
         }
         drop(entries);
@@ -326,31 +326,31 @@ impl Executor {
         entries: &mut impl Iterator<Item = &'e Entry>,
         with_events: bool,
         outcomes: &mut Vec<Outcome>,
-    ) -> Result<(Finished, Progress), Stop> {
+    ) -> Result<(Finished, ApplyCursor), Stop> {
         let databases = self.databases()?;
         let base = self.store.latest();
-        let mut progress = self.progress.clone();
+        let mut cursor = self.cursor.clone();
         let mut txn = Txn::begin(
             &base,
             databases,
-            progress.position.index(),
-            progress.position.time_ms,
+            cursor.position.index(),
+            cursor.position.time_ms,
         );
         if with_events {
             txn.note_events();
         }
         for entry in entries {
-            let outcome = apply(entry, &mut txn, &mut progress, |group, txn, seed, asked| {
+            let outcome = apply(entry, &mut txn, &mut cursor, |group, txn, seed, asked| {
                 run_group(group, txn, seed, asked, None)
             })?;
-            progress.passed(entry);
+            cursor.passed(entry);
             let asked = outcome.asked;
             outcomes.push(outcome);
             if asked {
                 break;
             }
         }
-        Ok((txn.end(), progress))
+        Ok((txn.end(), cursor))
     }
 
     /// Executes the next entry with `run` in place of [`run_group`], and discards its changes.
@@ -362,7 +362,7 @@ impl Executor {
         let databases = self.databases()?;
         let (base, position) = (self.store.latest(), self.position());
         let mut txn = Txn::begin(&base, databases, position.index(), position.time_ms);
-        apply(entry, &mut txn, &mut self.progress.clone(), run).map(drop)
+        apply(entry, &mut txn, &mut self.cursor.clone(), run).map(drop)
     }
 
     /// Gives what [`Self::execute`] would give for `entry`. A debug build checks that.
@@ -371,7 +371,7 @@ impl Executor {
         entry: &Entry,
         computed: Computed,
         outcomes: &mut Vec<Outcome>,
-    ) -> Result<(Finished, Progress), Stop> {
+    ) -> Result<(Finished, ApplyCursor), Stop> {
         // Notifications compare with the state before the entry.
         self.databases()?;
         self.replay_work += computed.time.saturating_sub(computed.unlogged_time);
@@ -379,18 +379,18 @@ impl Executor {
         // It is shared while the next entry's scripts read it.
         let mut state = Arc::unwrap_or_clone(computed.state);
         // The entries before it had no log id when it was computed.
-        state.progress.history = self.progress.history;
-        state.progress.passed(entry);
+        state.cursor.history = self.cursor.history;
+        state.cursor.passed(entry);
         #[cfg(debug_assertions)]
         {
             let (entries, mut expected) = (&mut std::iter::once(entry), Vec::new());
-            let (changes, progress) = self.execute(entries, computed.has_events, &mut expected)?;
+            let (changes, cursor) = self.execute(entries, computed.has_events, &mut expected)?;
             let ours = (&state.changes, &computed.outcome);
             crate::raft::apply::scripts::precomputed::assert_same(ours, (&changes, &expected[0]));
-            assert_eq!(state.progress.position, progress.position);
+            assert_eq!(state.cursor.position, cursor.position);
         }
         outcomes.push(computed.outcome);
-        Ok((state.changes, state.progress))
+        Ok((state.changes, state.cursor))
     }
 
     /// The state of database 0 after the last entry.
@@ -413,10 +413,10 @@ impl Executor {
     fn show(
         &mut self,
         changes: Finished,
-        progress: Progress,
+        cursor: ApplyCursor,
         outcomes: &[Outcome],
     ) -> Result<(), Stop> {
-        let mark = progress.position.to_mark_with(progress.history);
+        let mark = cursor.position.to_mark_with(cursor.history);
         // First, so that no client reads the new state with older permissions.
         if let Some(Some(users)) = changes.memtable.get(system_key(USERS_KEY).as_slice()) {
             self.access.install(users.clone())?;
@@ -430,7 +430,7 @@ impl Executor {
         }
         let bytes = self.store.apply(changes.memtable, mark)?;
         self.applied_bytes = self.applied_bytes.saturating_add(bytes);
-        (self.progress, self.databases) = (progress, Some(changes.databases));
+        (self.cursor, self.databases) = (cursor, Some(changes.databases));
         if has_new_slots {
             self.publish_shard()?;
         }
@@ -442,25 +442,25 @@ impl Executor {
     }
 }
 
-impl Progress {
+impl ApplyCursor {
     fn read(store: &Store) -> Result<Self, Stop> {
         let mark = store.mark()?;
         let position = Position::from_mark(&mark).map_err(|error| Stop::Entry {
             index: mark.index,
             reason: error.to_string(),
         })?;
-        Ok(Progress {
+        Ok(ApplyCursor {
             position,
             history: Position::history_of(&mark),
-            ..Progress::default()
+            ..ApplyCursor::default()
         })
     }
 
     pub(crate) fn at(position: Position, expired_ms: u64) -> Self {
-        Progress {
+        ApplyCursor {
             position,
             expired_ms,
-            ..Progress::default()
+            ..ApplyCursor::default()
         }
     }
 
@@ -534,7 +534,7 @@ pub(crate) fn group_seed(entry_seed: u64, ordinal: usize) -> u64 {
 fn apply(
     entry: &Entry,
     txn: &mut Txn<'_>,
-    progress: &mut Progress,
+    cursor: &mut ApplyCursor,
     mut run: impl FnMut(&Group, &mut Txn<'_>, u64, &mut bool) -> Result<BatchOutcome, GroupError>,
 ) -> Result<Outcome, Stop> {
     let index = entry.log_id.index;
@@ -544,7 +544,7 @@ fn apply(
         EntryPayload::Blank => return Ok(outcome),
         EntryPayload::Membership(membership) => {
             crash_point!("apply_membership");
-            progress.position.membership =
+            cursor.position.membership =
                 StoredMembership::new(Some(entry.log_id), membership.clone());
             return Ok(outcome);
         }
@@ -554,19 +554,19 @@ fn apply(
             index,
             reason: error.to_string(),
         })?;
-    let guard = Guard::take(&mut groups);
+    let guard = ScriptGuard::take(&mut groups);
     if guard.is_some_and(|guard| guard.index != index) {
         groups.clear();
     }
     if groups.iter().any(resets_time) {
         txn.rewind_time();
-        (progress.position.time_ms, progress.expired_ms) = (0, 0);
+        (cursor.position.time_ms, cursor.expired_ms) = (0, 0);
     }
     let limit = guard.map_or_else(
         || expiry_limit(groups.iter().map(Group::len).sum()),
         |guard| guard.expiry_limit,
     );
-    outcome.expired = progress.begin_entry(txn, index, stamp, limit)?;
+    outcome.expired = cursor.begin_entry(txn, index, stamp, limit)?;
     if guard.is_none_or(|guard| guard.defers) {
         txn.limit_indexing(ENTRY_WORK);
     }
@@ -582,7 +582,7 @@ fn apply(
         let batch = batch.map_err(|error| error.at(index))?;
         outcome.add(group, batch, first_event..txn.event_count());
     }
-    progress.end_entry(txn);
+    cursor.end_entry(txn);
     Ok(outcome)
 }
 

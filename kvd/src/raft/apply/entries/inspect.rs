@@ -10,7 +10,7 @@ use openraft::EntryPayload;
 
 use super::batch::{GroupError, META_SHARD, resets_time, run_command, run_group};
 use super::executor::{Executor, Stop};
-use crate::raft::apply::scripts::prepared::{Guard, SCRIPT_EFFECTS, Write, apply_effects};
+use crate::raft::apply::scripts::prepared::{SCRIPT_EFFECTS, ScriptGuard, Write, apply_effects};
 use crate::raft::entry::{self, Group, Rule, Stamp};
 use crate::raft::{Entry, Proposal};
 use crate::scripting::ScriptEffect;
@@ -18,12 +18,12 @@ use crate::scripting::ScriptEffect;
 /// In place of a write's ordinal: the command as a whole.
 const WHOLE: usize = usize::MAX;
 
-fn decode(entry: &Entry) -> Option<(Stamp, Vec<Group>, Option<Guard>)> {
+fn decode(entry: &Entry) -> Option<(Stamp, Vec<Group>, Option<ScriptGuard>)> {
     let EntryPayload::Normal(proposal) = &entry.payload else {
         return None;
     };
     let (stamp, mut groups) = entry::decode(proposal.bytes.clone()).ok()?;
-    let guard = Guard::take(&mut groups);
+    let guard = ScriptGuard::take(&mut groups);
     Some((stamp, groups, guard))
 }
 
@@ -59,7 +59,7 @@ pub(crate) fn has_shard_step(entry: &Entry) -> bool {
 pub(crate) fn first_batches(entry: &Entry, count: usize) -> Option<Entry> {
     let (stamp, mut groups, guard) = decode(entry).filter(|(_, all, _)| all.len() > count)?;
     // It must remove the same expired keys as the whole entry, and defer the same commands.
-    let guard = guard.unwrap_or(Guard {
+    let guard = guard.unwrap_or(ScriptGuard {
         index: entry.log_id.index,
         expiry_limit: super::executor::expiry_limit(groups.iter().map(Group::len).sum()),
         defers: true,

@@ -15,7 +15,7 @@ use kvd_core::keyspace::encoding::system_key;
 use kvd_core::storage::Memtable;
 use openraft::EntryPayload;
 
-use crate::raft::apply::entries::executor::{Outcome, Progress};
+use crate::raft::apply::entries::executor::{ApplyCursor, Outcome};
 use crate::raft::types::Entry;
 
 /// The result of applying one entry.
@@ -36,7 +36,7 @@ pub(crate) struct Overlay {
     pub(crate) index: u64,
     pub(crate) changes: Finished,
     /// After the entry, except for its log id.
-    pub(crate) progress: Progress,
+    pub(crate) cursor: ApplyCursor,
 }
 
 impl Overlay {

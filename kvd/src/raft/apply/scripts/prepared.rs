@@ -37,7 +37,7 @@ const DEFERS: &[u8] = b"DEFERS";
 
 /// The conditions under which an entry's scripts ran.
 #[derive(Clone, Copy)]
-pub(crate) struct Guard {
+pub(crate) struct ScriptGuard {
     /// At any other index none of its batches runs.
     pub(crate) index: u64,
     /// How many expired keys the entry removes at most. The usual limit depends on the number of
@@ -48,7 +48,7 @@ pub(crate) struct Guard {
     pub(crate) defers: bool,
 }
 
-impl Guard {
+impl ScriptGuard {
     pub(crate) fn to_group(self) -> Group {
         let mut group = GroupBuilder::internal();
         let numbers = [self.index, self.expiry_limit as u64].map(u64::to_le_bytes);
@@ -77,7 +77,7 @@ impl Guard {
             _ => return None,
         };
         let number = |bytes: &[u8]| bytes.try_into().ok().map(u64::from_le_bytes);
-        let guard = Guard {
+        let guard = ScriptGuard {
             index: number(index)?,
             expiry_limit: number(expiry_limit)? as usize,
             defers,

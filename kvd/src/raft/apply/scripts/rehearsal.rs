@@ -19,12 +19,12 @@ use kvd_core::storage::{Stack, Store};
 use tokio::time::Instant;
 
 use super::precomputed::{Computed, Overlay};
-use super::prepared::{Guard, put_effects, within_once};
+use super::prepared::{ScriptGuard, put_effects, within_once};
 use crate::access::Caller;
 use crate::push::ScriptReads;
 use crate::raft::apply::entries::batch::{GroupError, known_row, prefetch, run_command, run_group};
 use crate::raft::apply::entries::executor::{
-    Outcome, Progress, Stop, expiry_limit, group_seed, wants_events,
+    ApplyCursor, Outcome, Stop, expiry_limit, group_seed, wants_events,
 };
 use crate::raft::apply::entries::outcome::BatchOutcome;
 use crate::raft::apply::position::Position;
@@ -51,22 +51,22 @@ pub(crate) struct Rehearsal<'a> {
     pub(crate) allowance: Allowance<'a>,
     /// No further batch joins an entry of this size.
     pub(crate) entry_bytes: usize,
-    pub(crate) control: &'a Control,
+    pub(crate) control: &'a RehearsalControl,
 }
 
 /// Lets the proposer shorten a rehearsal that is running.
 #[derive(Default)]
-pub(crate) struct Control {
+pub(crate) struct RehearsalControl {
     /// How many batches have been started, and whether no further one may be.
     started: Mutex<(usize, bool)>,
     /// Aborts the running script. Its batch is left out of the result.
     pub(crate) cancelled: Arc<Cancellation>,
 }
 
-impl Control {
+impl RehearsalControl {
     /// One that cancels itself at `deadline`.
     pub(crate) fn until(deadline: Instant) -> Self {
-        Control {
+        RehearsalControl {
             started: Mutex::default(),
             cancelled: Arc::new(Cancellation::at(deadline)),
         }
@@ -102,7 +102,7 @@ pub(crate) fn batch_time(script_time_limit: Duration) -> Duration {
     script_time_limit.max(BATCH_TIME_MIN)
 }
 
-pub(crate) struct Prepared {
+pub(crate) struct PreparedEntry {
     /// One for each of the first given batches. None if the first was cancelled, or is too large for
     /// any entry, which the errors of very many scripts can cause.
     pub(crate) groups: Vec<Group>,
@@ -117,7 +117,7 @@ pub(crate) struct Prepared {
 }
 
 /// The state that an entry is prepared on.
-pub(crate) struct Base<'a> {
+pub(crate) struct RehearsalBase<'a> {
     pub(crate) store: &'a Store,
     /// An index, and the time before which no key expires in its state.
     pub(crate) expiry_floor: (u64, u64),
@@ -168,17 +168,21 @@ pub(crate) fn has_scripts<'a>(groups: impl IntoIterator<Item = &'a Group>) -> bo
 
 impl Rehearsal<'_> {
     /// Prepares the entry that follows `base`. No batch may reset time.
-    pub(crate) fn prepare(&self, base: &Base<'_>, groups: &[Group]) -> Result<Prepared, Stop> {
+    pub(crate) fn prepare(
+        &self,
+        base: &RehearsalBase<'_>,
+        groups: &[Group],
+    ) -> Result<PreparedEntry, Stop> {
         let stored = base.store.read()?;
         let applied = stored.mark().index;
         let overlays = &base.overlays[base.overlays.partition_point(|of| of.index <= applied)..];
         let index = overlays.last().map_or(applied, |last| last.index) + 1;
         let stop = |error: GroupError| error.at(index);
-        let mut progress = match overlays.last() {
+        let mut cursor = match overlays.last() {
             Some(last) => {
                 // Applying those entries may have to wait for a flush.
                 stored.become_long();
-                last.progress.clone()
+                last.cursor.clone()
             }
             None => {
                 let position = Position::from_mark(stored.mark()).map_err(|error| Stop::Entry {
@@ -186,18 +190,18 @@ impl Rehearsal<'_> {
                     reason: error.to_string(),
                 })?;
                 let (at, floor_ms) = base.expiry_floor;
-                Progress::at(position, if at == applied { floor_ms } else { 0 })
+                ApplyCursor::at(position, if at == applied { floor_ms } else { 0 })
             }
         };
         let memtables: Vec<_> = overlays.iter().map(|overlay| overlay.memtable()).collect();
         let state = Stack::new(&stored, &memtables);
         let databases = Databases::read(&state).map_err(|error| stop(error.into()))?;
-        let mut txn = Txn::begin(&state, databases, index - 1, progress.time_ms());
+        let mut txn = Txn::begin(&state, databases, index - 1, cursor.time_ms());
         let has_events = wants_events(self.context.audience);
         if has_events {
             txn.note_events();
         }
-        let guard = Guard {
+        let guard = ScriptGuard {
             index,
             expiry_limit: expiry_limit(
                 COMMANDS_PER_SCRIPT * groups.iter().map(Group::len).sum::<usize>(),
@@ -205,10 +209,10 @@ impl Rehearsal<'_> {
             defers: false,
         };
         let (mut outcome, entry_began) = (Outcome::new(), Instant::now());
-        outcome.expired = progress.begin_entry(&mut txn, index, self.stamp, guard.expiry_limit)?;
+        outcome.expired = cursor.begin_entry(&mut txn, index, self.stamp, guard.expiry_limit)?;
         prefetch(groups, true, &mut txn);
 
-        let mut prepared = Prepared {
+        let mut prepared = PreparedEntry {
             groups: Vec::with_capacity(groups.len() + 1),
             guard: guard.to_group(),
             messages: Vec::new(),
@@ -240,13 +244,13 @@ impl Rehearsal<'_> {
             }
         }
         if is_exact {
-            progress.end_entry(&mut txn);
+            cursor.end_entry(&mut txn);
             let changes = txn.end();
             prepared.computed = Some(Computed {
                 state: Arc::new(Overlay {
                     index,
                     changes,
-                    progress,
+                    cursor,
                 }),
                 outcome,
                 has_events,

@@ -18,7 +18,11 @@ fn script(body: &str) -> Group {
 }
 
 /// Passes `run` a rehearsal whose scripts have a minute.
-fn rehearsing<T>(control: &Control, entry_bytes: usize, run: impl FnOnce(Rehearsal<'_>) -> T) -> T {
+fn rehearsing<T>(
+    control: &RehearsalControl,
+    entry_bytes: usize,
+    run: impl FnOnce(Rehearsal<'_>) -> T,
+) -> T {
     run(Rehearsal {
         scripts: &Scripts::new(Duration::from_secs(60)),
         context: ScriptContext {
@@ -42,12 +46,12 @@ fn rehearsing<T>(control: &Control, entry_bytes: usize, run: impl FnOnce(Rehears
 /// there was one.
 fn prepare(leader: &Executor, last: u64, groups: &[Group], entry_bytes: usize) -> (Bytes, bool) {
     let results = leader.precomputed();
-    let base = Base {
+    let base = RehearsalBase {
         store: leader.store(),
         expiry_floor: (0, 0),
         overlays: &results.overlays(leader.position().index(), last).unwrap(),
     };
-    let prepared = rehearsing(&Control::default(), entry_bytes, |it| {
+    let prepared = rehearsing(&RehearsalControl::default(), entry_bytes, |it| {
         it.prepare(&base, groups).unwrap()
     });
     assert!(!has_scripts(&prepared.groups));
@@ -160,7 +164,7 @@ fn only_the_writes_of_a_script_count_towards_its_replay() {
         txn.begin_entry(1, 1000, 7);
         let args = [b"EVAL", body.as_bytes(), b"0"];
         let (spec, call) = (command::lookup(&args).unwrap(), Call::new(&args, 1));
-        let written = rehearsing(&Control::default(), 0, |it| {
+        let written = rehearsing(&RehearsalControl::default(), 0, |it| {
             it.scripts
                 .write(spec, &call, it.context, &mut txn, it.allowance)
         });
@@ -175,8 +179,8 @@ fn only_the_writes_of_a_script_count_towards_its_replay() {
 #[test]
 fn an_endless_script_is_left_out_at_the_deadline_of_its_rehearsal() {
     let leader = executor();
-    let control = Control::until(Instant::now() + Duration::from_millis(5));
-    let base = Base {
+    let control = RehearsalControl::until(Instant::now() + Duration::from_millis(5));
+    let base = RehearsalBase {
         store: leader.store(),
         expiry_floor: (0, 0),
         overlays: &[],
