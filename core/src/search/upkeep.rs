@@ -159,7 +159,7 @@ fn step_ms(index: &Definition, may_grow: bool) -> Option<u64> {
     }
 }
 
-/// Takes one bounded step for an index that is being filled, emptied or discarded. Those take turns,
+/// Takes one bounded step for an index that is being filled, emptied or discarded. Those alternate,
 /// so that a small one does not wait for a large one.
 pub(crate) fn step(txn: &mut Txn<'_>, may_grow: bool) -> Result<(), Failure> {
     let mut due = Vec::new();
@@ -176,10 +176,10 @@ pub(crate) fn step(txn: &mut Txn<'_>, may_grow: bool) -> Result<(), Failure> {
                 .map(|index| (db, index.clone())),
         );
     }
-    let Some(turn) = txn.seed().checked_rem(due.len() as u64) else {
+    let Some(chosen) = txn.seed().checked_rem(due.len() as u64) else {
         return Ok(());
     };
-    let (db, mut definition) = due.swap_remove(turn as usize);
+    let (db, mut definition) = due.swap_remove(chosen as usize);
     txn.in_database(db, |txn| match definition.status {
         Status::Dropped { .. } => discard(txn, definition.number),
         Status::Deleting => delete_documents(txn, definition.number).map(drop),

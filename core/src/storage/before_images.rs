@@ -2,7 +2,7 @@
 //!
 //! A short read simply blocks flushes. For a long one the flusher saves the old value of each key
 //! before writing it, and the reader sees those values over the engine. They alternate: the reader
-//! for [`TURN_ENTRIES`] or [`TURN_BYTES`], the flusher for one batch.
+//! for [`STEP_ENTRIES`] or [`STEP_BYTES`], the flusher for one batch.
 //!
 //! ```text
 //! the table's snapshot       newest
@@ -18,13 +18,13 @@ use bytes::Bytes;
 
 use super::{Engine, Flow, Memtable, Op, Range, Read, Result, Stack, between};
 
-/// A scan's turn ends after this many entries, which lets the flusher write.
-pub(super) const TURN_ENTRIES: usize = 1024;
+/// A scan's step ends after this many entries, which lets the flusher write.
+pub(super) const STEP_ENTRIES: usize = 1024;
 
 /// It also ends after this many bytes; one entry may exceed the limit.
-pub(super) const TURN_BYTES: usize = 1 << 20;
+pub(super) const STEP_BYTES: usize = 1 << 20;
 
-/// A read becomes long after this many point reads, or when a scan exceeds one turn.
+/// A read becomes long after this many point reads, or when a scan exceeds one step.
 pub(super) const SHORT_GETS: usize = 1024;
 
 /// The memory limit of all before-images. Beyond it, the reader with the most fails if it is
@@ -37,7 +37,7 @@ const KEPT_OVERHEAD: usize = 96;
 /// The before-images of all readers that hold the same snapshot.
 #[derive(Default)]
 pub(super) struct BeforeImages {
-    /// The old values. Read-locked during a reader's turn.
+    /// The old values. Read-locked during a reader's step.
     kept: RwLock<Memtable>,
     bytes: AtomicUsize,
     /// Capturing has stopped.
@@ -116,7 +116,7 @@ impl BeforeImages {
 /// A key and its old value, `None` if it was absent.
 type Kept = (Vec<u8>, Option<Bytes>);
 
-/// Saves the readers' before-images, then runs `write` between their turns.
+/// Saves the readers' before-images, then runs `write` between their steps.
 pub(super) fn write_under<T>(
     readers: &[Arc<BeforeImages>],
     engine: &dyn Engine,
@@ -133,21 +133,21 @@ pub(super) fn write_under<T>(
     write()
 }
 
-/// The engine overlaid with before-images, for one turn of one reader.
-pub(super) struct Turn<'a> {
+/// The engine overlaid with before-images, for one step of one reader.
+pub(super) struct ReadStep<'a> {
     engine: &'a dyn Engine,
     kept: RwLockReadGuard<'a, Memtable>,
     /// Entries and bytes read from the engine; `shown` counts those passed to the reader.
     had: Cell<(usize, usize)>,
     shown: Cell<(usize, usize)>,
-    /// The last key of a scan whose turn has ended.
+    /// The last key of a scan whose step has ended.
     edge: RefCell<Option<Vec<u8>>>,
 }
 
-impl<'a> Turn<'a> {
-    /// Begins a turn. The engine is not written until the turn is dropped.
+impl<'a> ReadStep<'a> {
+    /// Begins a step. The engine is not written until the step is dropped.
     pub(super) fn begin(engine: &'a dyn Engine, before: &'a BeforeImages) -> Self {
-        Turn {
+        ReadStep {
             engine,
             kept: before.locked(),
             had: Cell::default(),
@@ -156,12 +156,12 @@ impl<'a> Turn<'a> {
         }
     }
 
-    /// The last key that a scan reached, if its turn ended before it finished.
+    /// The last key that a scan reached, if its step ended before it finished.
     pub(super) fn edge(self) -> Option<Vec<u8>> {
         self.edge.into_inner()
     }
 
-    /// Passes a scanned entry to `out`, unless it lies beyond the end of the turn.
+    /// Passes a scanned entry to `out`, unless it lies beyond the end of the step.
     pub(super) fn show(
         &self,
         is_reverse: bool,
@@ -169,7 +169,7 @@ impl<'a> Turn<'a> {
         value: &[u8],
         out: &mut dyn FnMut(&[u8], &[u8]) -> Flow,
     ) -> Flow {
-        // Unflushed entries past the edge wait for the next turn, since unread engine entries may
+        // Unflushed entries past the edge wait for the next step, since unread engine entries may
         // precede them. Those before it must be emitted now.
         let is_past_edge = { self.edge.borrow() }
             .as_deref()
@@ -187,7 +187,7 @@ impl<'a> Turn<'a> {
         let (entries, bytes) = counted.get();
         let (entries, bytes) = (entries + 1, bytes + key.len() + value.len());
         counted.set((entries, bytes));
-        if entries < TURN_ENTRIES && bytes < TURN_BYTES {
+        if entries < STEP_ENTRIES && bytes < STEP_BYTES {
             return Flow::Continue;
         }
         self.edge.replace(Some(key.to_vec()));
@@ -195,7 +195,7 @@ impl<'a> Turn<'a> {
     }
 }
 
-impl Read for Turn<'_> {
+impl Read for ReadStep<'_> {
     fn get(&self, key: &[u8], out: &mut dyn FnMut(&[u8])) -> Result<bool> {
         match self.kept.get(key) {
             None => self.engine.get(key, out),
@@ -216,8 +216,8 @@ impl Read for Turn<'_> {
     }
 }
 
-/// Counts every engine entry that a turn scans, including hidden ones.
-struct Counted<'a>(&'a Turn<'a>);
+/// Counts every engine entry that a step scans, including hidden ones.
+struct Counted<'a>(&'a ReadStep<'a>);
 
 impl Read for Counted<'_> {
     fn get(&self, key: &[u8], out: &mut dyn FnMut(&[u8])) -> Result<bool> {

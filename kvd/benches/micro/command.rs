@@ -10,11 +10,11 @@ use super::keyspace::{filled, some_keys};
 fn read(bencher: Bencher<'_, '_>, name: &str) {
     let (engine, keys) = (filled(), some_keys());
     let view = View::new(&engine, 2, 2).expect("memory");
-    let mut turn = keys.iter().cycle();
+    let mut cycle = keys.iter().cycle();
     bencher.bench_local(|| {
         let args = [
             name.as_bytes(),
-            turn.next().expect("the iterator cycles").as_bytes(),
+            cycle.next().expect("the iterator cycles").as_bytes(),
         ];
         let args = black_box(&args[..]);
         let spec = command::lookup(args).expect("a command");
@@ -26,9 +26,9 @@ fn read(bencher: Bencher<'_, '_>, name: &str) {
 fn write(bencher: Bencher<'_, '_>, words: &[&str]) {
     let (engine, keys) = (filled(), some_keys());
     let mut txn = Txn::new(&engine, 2, 2, 0, Limits::default()).expect("memory");
-    let mut turn = keys.iter().cycle();
+    let mut cycle = keys.iter().cycle();
     bencher.bench_local(|| {
-        let key = turn.next().expect("the iterator cycles").as_bytes();
+        let key = cycle.next().expect("the iterator cycles").as_bytes();
         let mut args = vec![words[0].as_bytes(), key];
         args.extend(words[1..].iter().map(|word| word.as_bytes()));
         let args = black_box(&args[..]);

@@ -56,9 +56,9 @@ fn decode_a_key(bencher: Bencher<'_, '_>) {
 fn read_a_string(bencher: Bencher<'_, '_>) {
     let (engine, keys) = (filled(), some_keys());
     let view = View::new(&engine, 2, 2).expect("memory");
-    let mut turn = keys.iter().cycle();
+    let mut cycle = keys.iter().cycle();
     bencher.bench_local(|| {
-        let key = turn.next().expect("the iterator cycles");
+        let key = cycle.next().expect("the iterator cycles");
         view.modified(black_box(key.as_bytes())).expect("memory")
     });
 }
@@ -67,9 +67,9 @@ fn read_a_string(bencher: Bencher<'_, '_>) {
 fn set_a_string(bencher: Bencher<'_, '_>) {
     let (engine, keys) = (filled(), some_keys());
     let mut txn = Txn::new(&engine, 2, 2, 0, Limits::default()).expect("memory");
-    let mut turn = keys.iter().cycle();
+    let mut cycle = keys.iter().cycle();
     bencher.bench_local(|| {
-        let key = turn.next().expect("the iterator cycles").as_bytes();
+        let key = cycle.next().expect("the iterator cycles").as_bytes();
         txn.set_string(black_box(key), b"value", Expire::Clear)
     });
 }

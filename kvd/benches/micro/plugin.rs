@@ -105,9 +105,9 @@ impl Called {
 fn get(bencher: Bencher<'_, '_>, how: &str) {
     let called = Called::of(how);
     let keys: Vec<String> = (0..1000).map(|n| key(spread(n, KEYS))).collect();
-    let mut turn = keys.iter().cycle();
+    let mut cycle = keys.iter().cycle();
     bencher.bench_local(|| {
-        let key = turn.next().expect("the iterator cycles");
+        let key = cycle.next().expect("the iterator cycles");
         called.get(black_box(key.as_bytes()))
     });
 }

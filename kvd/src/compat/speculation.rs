@@ -1,4 +1,4 @@
-//! kvd does not execute entries ahead of their turn. This adapter applies them when they are adopted.
+//! kvd does not execute entries speculatively. This adapter applies them when they are adopted.
 
 use kvd_core::keyspace::State;
 

@@ -37,7 +37,7 @@ impl Lane {
         }
     }
 
-    /// As [`blocking`]. If the future is dropped while it waits for its turn, the job never runs.
+    /// As [`blocking`]. If the future is dropped while it waits for a thread, the job never runs.
     pub(crate) async fn run<T: Send + 'static>(
         &self,
         job: impl FnOnce() -> T + Send + 'static,

@@ -103,10 +103,10 @@ impl PeerPort {
     async fn publish(&self, messages: Vec<Message>) -> Response {
         let audience = self.lifecycle.resources.audience.clone();
         // Deliver requests in order, even if the previous request's connection has closed.
-        let turn = self.publishing.clone().lock_owned().await;
+        let guard = self.publishing.clone().lock_owned().await;
         let (done, wait) = oneshot::channel();
         crate::env::spawn_on(&self.lifecycle.setup.io_runtime, async move {
-            let _turn = turn;
+            let _guard = guard;
             for message in &messages {
                 audience.topics.publish(message);
             }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 use super::{Shared, State};
-use crate::storage::before_images::{BeforeImages, KEPT_BYTES_MAX, Turn};
+use crate::storage::before_images::{BeforeImages, KEPT_BYTES_MAX, ReadStep};
 use crate::storage::{Engine, Error, ErrorKind, Result};
 
 /// The readers of one snapshot.
@@ -111,9 +111,9 @@ impl Pin {
         self.shared.changed.notify_all();
     }
 
-    /// Begins a turn, which reads `engine` in the reader's pinned state.
-    pub(super) fn turn<'a>(&'a self, engine: &'a dyn Engine) -> Result<Turn<'a>> {
-        let turn = Turn::begin(engine, &self.before);
+    /// Begins a step, which reads `engine` in the reader's pinned state.
+    pub(super) fn step<'a>(&'a self, engine: &'a dyn Engine) -> Result<ReadStep<'a>> {
+        let step = ReadStep::begin(engine, &self.before);
         if self.optional && self.before.is_full() {
             let mib = KEPT_BYTES_MAX >> 20;
             return Err(Error::new(
@@ -121,7 +121,7 @@ impl Pin {
                 format!("more than {mib} MiB changed during the read: try again"),
             ));
         }
-        Ok(turn)
+        Ok(step)
     }
 }
 

@@ -220,8 +220,8 @@ impl Read for ReadView {
                 if pin.gets.fetch_add(1, Ordering::Relaxed) == SHORT_GETS {
                     pin.become_long();
                 }
-                let turn = pin.turn(&**engine)?;
-                self.shared.get_through(snapshot, &turn, key, out)
+                let step = pin.step(&**engine)?;
+                self.shared.get_through(snapshot, &step, key, out)
             }
         }
     }
@@ -249,10 +249,10 @@ impl Read for ReadView {
                     ..range
                 },
             };
-            let turn = pin.turn(&**engine)?;
-            let mut show = |key: &[u8], value: &[u8]| turn.show(range.reverse, key, value, out);
-            snapshot.scan(&turn, rest, &mut show)?;
-            let Some(mut last) = turn.edge() else {
+            let step = pin.step(&**engine)?;
+            let mut show = |key: &[u8], value: &[u8]| step.show(range.reverse, key, value, out);
+            snapshot.scan(&step, rest, &mut show)?;
+            let Some(mut last) = step.edge() else {
                 return Ok(());
             };
             if !range.reverse {

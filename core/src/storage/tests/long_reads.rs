@@ -3,10 +3,10 @@
 use std::sync::mpsc;
 
 use super::*;
-use crate::storage::before_images::{SHORT_GETS, TURN_BYTES, TURN_ENTRIES};
+use crate::storage::before_images::{SHORT_GETS, STEP_BYTES, STEP_ENTRIES};
 
-/// Enough entries for a scan to need several turns.
-const ENTRIES: u64 = 5 * TURN_ENTRIES as u64;
+/// Enough entries for a scan to need several steps.
+const ENTRIES: u64 = 5 * STEP_ENTRIES as u64;
 
 fn key_of(n: u64) -> Vec<u8> {
     [b"k", &n.to_be_bytes()[..]].concat()
@@ -114,12 +114,12 @@ fn the_sweep_waits_while_before_images_are_at_their_limit() {
     assert!(store.store_unseen(&sweep).unwrap());
 }
 
-/// If a turn ends at an engine entry that the reader cannot see, the reader's unflushed entries up
+/// If a step ends at an engine entry that the reader cannot see, the reader's unflushed entries up
 /// to that key are still emitted.
 #[test]
-fn a_scan_shows_an_unflushed_key_at_the_end_of_a_turn() {
+fn a_scan_shows_an_unflushed_key_at_the_end_of_a_step() {
     for is_reverse in [false, true] {
-        let last = TURN_ENTRIES as u64 - 1;
+        let last = STEP_ENTRIES as u64 - 1;
         let store = Store::new(Arc::new(without_views()));
         let keys: Vec<Vec<u8>> = (0..last).map(key_of).collect();
         let puts: Vec<Op<'_>> = keys.iter().map(|key| Op::Put(key, b"old")).collect();
@@ -141,10 +141,10 @@ fn a_scan_shows_an_unflushed_key_at_the_end_of_a_turn() {
     }
 }
 
-/// One thread scans a view repeatedly while another flushes. Each flush waits for at most one turn
-/// of [`TURN_ENTRIES`], not for the view to close.
+/// One thread scans a view repeatedly while another flushes. Each flush waits for at most one step
+/// of [`STEP_ENTRIES`], not for the view to close.
 #[test]
-fn the_flusher_waits_for_at_most_one_turn_of_a_long_read() {
+fn the_flusher_waits_for_at_most_one_step_of_a_long_read() {
     const STORES: u64 = 50;
     let engine = TestEngine::new(Caps::empty(), MemoryEngine::write);
     let longest_scan = engine.longest_scan.clone();
@@ -173,7 +173,7 @@ fn the_flusher_waits_for_at_most_one_turn_of_a_long_read() {
     drop(view);
     // The limit includes newer keys that are hidden from the view.
     let longest = longest_scan.load(Ordering::Relaxed);
-    assert!(longest <= TURN_ENTRIES, "{longest} entries at once");
+    assert!(longest <= STEP_ENTRIES, "{longest} entries at once");
 }
 
 #[test]
@@ -181,14 +181,14 @@ fn a_long_scan_releases_the_engine_after_a_limited_number_of_bytes() {
     let engine = TestEngine::new(Caps::empty(), MemoryEngine::write);
     let longest_scan = engine.longest_scan.clone();
     let store = Store::new(Arc::new(engine));
-    let large = vec![0; TURN_BYTES / 2];
+    let large = vec![0; STEP_BYTES / 2];
     for n in 0..6_u64 {
         write(&store, &[Op::Put(&key_of(n), &large)], n);
     }
     let view = store.read().unwrap();
     assert_eq!(entries(&view).len(), 6);
     assert_eq!(longest_scan.load(Ordering::Relaxed), 2);
-    // After several turns the view no longer blocks a flush.
+    // After several steps the view no longer blocks a flush.
     write(&store, &[Op::Delete(&key_of(5))], 9);
     assert_eq!(
         value(&view, &key_of(5)).map(|value| value.len()),

@@ -2,9 +2,9 @@
 
 mod adoption;
 mod bootstrap;
-mod fence;
 mod gate;
 mod opener;
+mod quarantine;
 mod startup;
 
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -14,9 +14,9 @@ use kvd_core::crash_point;
 use kvd_core::resp::Reply;
 use tokio::sync::{Mutex, watch};
 
-use self::fence::Fence;
 use self::gate::PeerGate;
 use self::opener::Opener;
+use self::quarantine::Quarantine;
 use self::startup::Running;
 use super::core::Core;
 use super::error::StartError;
@@ -34,7 +34,7 @@ pub(super) struct Lifecycle {
     pub(super) setup: Setup,
     pub(super) resources: Resources,
     opener: Opener,
-    fence: Fence,
+    quarantine: Quarantine,
     /// `None` while the node belongs to no cluster or is being adopted by one.
     running: RwLock<Option<Running>>,
     /// Gives the transport access to Raft.
@@ -52,7 +52,7 @@ pub(super) struct Lifecycle {
 impl Lifecycle {
     pub(super) fn new(parts: Components, settings: Values) -> Self {
         Lifecycle {
-            fence: Fence::load(parts.dir.path()),
+            quarantine: Quarantine::load(parts.dir.path()),
             resources: Resources::new(parts.dir, &settings),
             opener: Opener::new(parts.open_engine, parts.open_log),
             setup: Setup {
@@ -91,7 +91,7 @@ impl Lifecycle {
         let identity = self.identity();
         crash_point!("addresses_noted");
         let member_of_one = identity.cluster != 0 && identity.stage != Stage::Removed;
-        if let Some(reason) = self.fence.reason() {
+        if let Some(reason) = self.quarantine.reason() {
             tracing::error!("{reason}");
         } else if member_of_one {
             self.open().await?;
@@ -171,7 +171,7 @@ impl Lifecycle {
     /// The same, with the error for a client.
     pub(super) fn serving(&self) -> Result<Arc<Services>, Reply> {
         self.services().ok_or_else(|| {
-            if let Some(reason) = self.fence.reason() {
+            if let Some(reason) = self.quarantine.reason() {
                 return Reply::error(format!("NOCLUSTER {reason}"));
             }
             match self.identity().stage {

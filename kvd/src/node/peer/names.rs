@@ -16,12 +16,12 @@ use crate::routing::Routing;
 /// One name is looked up again at this interval, so many shards do not flood the resolver.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Looks up a new peer's name at once, and the others in turn.
+/// Looks up a new peer's name at once, and the others in rotation.
 pub(in crate::node) async fn prefetch_names(core: Arc<Core>, routing: Arc<Routing>) {
     let (mut members, mut shards) = (core.raft.server_metrics(), routing.changes());
     let mut every = interval(REFRESH_INTERVAL);
     every.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    let (mut known, mut turn) = (BTreeSet::new(), 0);
+    let (mut known, mut next) = (BTreeSet::new(), 0);
     loop {
         let addrs = peer_addrs(&core, &routing);
         for addr in addrs.difference(&known) {
@@ -31,8 +31,8 @@ pub(in crate::node) async fn prefetch_names(core: Arc<Core>, routing: Arc<Routin
         tokio::select! {
             biased;
             _ = every.tick() => {
-                turn = (turn + 1) % known.len().max(1);
-                if let Some(addr) = known.iter().nth(turn) {
+                next = (next + 1) % known.len().max(1);
+                if let Some(addr) = known.iter().nth(next) {
                     core.env.net.prefetch(addr);
                 }
             }

@@ -13,7 +13,7 @@ use crate::node::core::{Core, Leadership};
 use crate::node::messages::{Request, Response};
 
 /// The length of one poll of the leader, which bounds the work for a disconnected client.
-const TURN: Duration = Duration::from_secs(1);
+const POLL_TIME: Duration = Duration::from_secs(1);
 
 const RETRY_AFTER: Duration = Duration::from_millis(50);
 
@@ -28,17 +28,17 @@ pub(in crate::node) async fn replicas(
     let deadline = patience.map(|patience| Instant::now() + patience);
     loop {
         let now = Instant::now();
-        let turn = deadline.unwrap_or(now + TURN).min(now + TURN);
+        let poll_end = deadline.unwrap_or(now + POLL_TIME).min(now + POLL_TIME);
         let holders = match core.leadership() {
-            Leadership::Mine { .. } => replicas_here(core, index, wanted, turn).await,
+            Leadership::Mine { .. } => replicas_here(core, index, wanted, poll_end).await,
             Leadership::Other { id, member, .. } => {
                 let request = Request::Replicas {
                     index,
                     wanted,
-                    patience_ms: turn.saturating_duration_since(now).as_millis() as u64,
+                    patience_ms: poll_end.saturating_duration_since(now).as_millis() as u64,
                 };
                 // Allow extra time for the response to travel back.
-                match core.ask(id, &member, &request, turn + TURN).await {
+                match core.ask(id, &member, &request, poll_end + POLL_TIME).await {
                     Ok(Response::Reply(Reply::Int(holders))) => Some(holders as u64),
                     _ => None,
                 }

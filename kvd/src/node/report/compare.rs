@@ -20,7 +20,7 @@ use crate::raft::{Member, NodeId};
 const PATIENCE: Duration = Duration::from_secs(60);
 
 /// The length of one poll of a member.
-const TURN: Duration = Duration::from_secs(2);
+const POLL_TIME: Duration = Duration::from_secs(2);
 
 const RETRY_AFTER: Duration = Duration::from_millis(100);
 
@@ -85,9 +85,9 @@ async fn digest_of(
         let answer = if id == core.id {
             digest_here(core, index).await
         } else {
-            let turn = (Instant::now() + 2 * TURN).min(deadline);
+            let poll_end = (Instant::now() + 2 * POLL_TIME).min(deadline);
             let request = Request::Digest { index };
-            core.ask(id, member, &request, turn)
+            core.ask(id, member, &request, poll_end)
                 .await
                 .unwrap_or(Response::Refused)
         };
@@ -106,7 +106,7 @@ async fn digest_of(
 
 /// This member's digest; refused until it has been computed.
 pub(in crate::node) async fn digest_here(core: &Core, index: u64) -> Response {
-    match timeout(TURN, core.machine.digest_at(index)).await {
+    match timeout(POLL_TIME, core.machine.digest_at(index)).await {
         Err(_) => Response::Refused,
         Ok(None) => Response::Reply(Reply::error(
             "no digest: a snapshot skipped this entry, the node has restarted, or too many digests are pending",

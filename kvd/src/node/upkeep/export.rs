@@ -22,7 +22,7 @@ use crate::node::read::Barrier;
 use crate::raft::apply::position::Position;
 use crate::raft::snapshot::spool::{SnapshotSource as _, Spool};
 
-/// Further files wait for their turn, without a thread or a view.
+/// Further files wait without a thread or a view.
 const WRITERS_MAX: usize = 8;
 
 /// Writes the files that hold a whole state.

@@ -184,7 +184,7 @@ impl Drop for Unanswered {
 }
 
 /// A permit to append one entry.
-struct Turn {
+struct AppendPermit {
     entry: OwnedSemaphorePermit,
     /// `None` while the previous entry is not committed. Scripts may run then, but nothing is appended.
     uncommitted: Option<OwnedSemaphorePermit>,
@@ -226,8 +226,8 @@ impl Proposer {
     }
 
     /// Waits until the next entry may be appended.
-    async fn turn(&self) -> Turn {
-        Turn {
+    async fn permit(&self) -> AppendPermit {
+        AppendPermit {
             entry: acquire(&self.entries).await,
             uncommitted: Some(acquire(&self.uncommitted).await),
             predecessors: None,
@@ -375,8 +375,8 @@ impl Proposer {
             };
             match leader {
                 Leadership::Mine { term } => {
-                    if let Some(turn) = self.early_turn(term) {
-                        if self.append(term, turn).await.is_none() {
+                    if let Some(permit) = self.early_permit(term) {
+                        if self.append(term, permit).await.is_none() {
                             // Otherwise this would repeat until the previous entry is committed.
                             self.pipeline.reset();
                         }
@@ -384,9 +384,9 @@ impl Proposer {
                     }
                     // An entry that cannot reach a quorum must not delay the refusal of queued
                     // batches.
-                    let turn = tokio::select! {
+                    let permit = tokio::select! {
                         biased;
-                        turn = self.turn() => turn,
+                        permit = self.permit() => permit,
                         _ = leadership.changed() => continue,
                     };
                     // A sole voter does not linger: its entries are cheap and overlap with client
@@ -394,7 +394,7 @@ impl Proposer {
                     if self.core.alone().is_none() {
                         self.linger().await;
                     }
-                    self.append(term, turn).await;
+                    self.append(term, permit).await;
                 }
                 Leadership::Other { term, id, member } => {
                     // Requests to a dead leader keep their permits.
@@ -424,9 +424,9 @@ impl Proposer {
         }
     }
 
-    /// A turn for scripts that run while the previous entry commits.
-    fn early_turn(&self, term: u64) -> Option<Turn> {
-        Some(Turn {
+    /// A permit for scripts that run while the previous entry commits.
+    fn early_permit(&self, term: u64) -> Option<AppendPermit> {
+        Some(AppendPermit {
             predecessors: Some(self.uncommitted_predecessors(term)?),
             entry: self.entries.clone().try_acquire_owned().ok()?,
             uncommitted: None,
@@ -434,9 +434,9 @@ impl Proposer {
     }
 
     /// Turns queued batches into an entry. `None` if nothing was appended.
-    async fn append(self: &Arc<Self>, term: u64, mut turn: Turn) -> Option<()> {
-        let (jobs, scripted) = self.take_jobs(term, &mut turn).await;
-        let is_early = turn.uncommitted.is_none();
+    async fn append(self: &Arc<Self>, term: u64, mut permit: AppendPermit) -> Option<()> {
+        let (jobs, scripted) = self.take_jobs(term, &mut permit).await;
+        let is_early = permit.uncommitted.is_none();
         if is_early && !scripted {
             self.push_back_to_front(jobs);
             return None;
@@ -480,7 +480,7 @@ impl Proposer {
         let (mut messages, mut result) = (Vec::new(), None);
         if scripted {
             let (prepared, took) = self
-                .prepare(term, stamp, &mut jobs, groups, &mut turn)
+                .prepare(term, stamp, &mut jobs, groups, &mut permit)
                 .await?;
             (groups, messages) = (prepared.groups, prepared.messages);
             if !(is_early && planted!("stale_scripts")) {
@@ -511,7 +511,10 @@ impl Proposer {
             self.pipeline.advance(term, index, per_command)
         });
         let this = self.clone();
-        let (entry, uncommitted) = (turn.entry, turn.uncommitted.expect("scripts wait for it"));
+        let (entry, uncommitted) = (
+            permit.entry,
+            permit.uncommitted.expect("scripts wait for it"),
+        );
         let unanswered = Unanswered::new(&self.unanswered, jobs.len());
         let (uncommitted, deadline) = (
             Arc::new(uncommitted),

@@ -14,7 +14,7 @@ use kvd_core::resp::Reply;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout, timeout_at};
 
-use super::{Job, Outcome, Turn, acquire, reject};
+use super::{AppendPermit, Job, Outcome, acquire, reject};
 use crate::env::Watched as _;
 use crate::node::core::Leadership;
 use crate::node::write::Proposer;
@@ -65,17 +65,17 @@ fn any(jobs: &[Job]) -> bool {
 
 impl Proposer {
     /// Takes the jobs of the next entry, and tells whether they have scripts. Those need the state after
-    /// the whole log. Unless `turn` has or can get the predecessors for that, it first waits until the
+    /// the whole log. Unless `permit` has or can get the predecessors for that, it first waits until the
     /// log is applied, and takes nothing if `term` ends meanwhile.
-    pub(super) async fn take_jobs(&self, term: u64, turn: &mut Turn) -> (Vec<Job>, bool) {
+    pub(super) async fn take_jobs(&self, term: u64, permit: &mut AppendPermit) -> (Vec<Job>, bool) {
         let mut jobs = self.take();
         if !any(&jobs) {
             return (jobs, false);
         }
-        if turn.predecessors.is_none() {
-            turn.predecessors = self.committed_predecessors(term);
+        if permit.predecessors.is_none() {
+            permit.predecessors = self.committed_predecessors(term);
         }
-        if turn.predecessors.is_none() {
+        if permit.predecessors.is_none() {
             self.push_back_to_front(jobs);
             let (mut progress, mut leadership) =
                 (self.core.machine.progress(), self.core.leadership_changes());
@@ -105,21 +105,21 @@ impl Proposer {
     }
 
     /// Runs the scripts. Leaves in `jobs` those that are in the entry, and requeues or
-    /// answers the others. Also returns how long the scripts took. After that, `turn` is complete.
+    /// answers the others. Also returns how long the scripts took. After that, `permit` is complete.
     pub(super) async fn prepare(
         &self,
         term: u64,
         stamp: Stamp,
         jobs: &mut Vec<Job>,
         groups: Vec<Group>,
-        turn: &mut Turn,
+        permit: &mut AppendPermit,
     ) -> Option<(PreparedEntry, Duration)> {
         let (run, kills) = (
             Run::start(&self.script_clock),
             self.runner.scripts().running.kills(),
         );
         let slow_at = Instant::now() + SLOW_AFTER;
-        let overlays = turn
+        let overlays = permit
             .predecessors
             .as_mut()
             .map(|predecessors| std::mem::take(&mut predecessors.overlays));
@@ -130,17 +130,17 @@ impl Proposer {
             run.control.clone(),
         );
         let mut work = std::pin::pin!(work);
-        let mut result = if turn.uncommitted.is_some() {
+        let mut result = if permit.uncommitted.is_some() {
             timeout_at(slow_at, &mut work).await
         } else {
             let mut result = None;
             let both = async {
                 result = Some(timeout_at(slow_at, &mut work).await);
                 let committed = acquire(&self.uncommitted);
-                turn.uncommitted = timeout_at(slow_at, committed).await.ok();
+                permit.uncommitted = timeout_at(slow_at, committed).await.ok();
             };
             let is_wanted = self.parked.during(jobs, both).await;
-            let obstacle = match (&turn.predecessors, &turn.uncommitted) {
+            let obstacle = match (&permit.predecessors, &permit.uncommitted) {
                 (_, Some(_)) if is_wanted && planted!("stale_scripts") => None,
                 (Some(predecessors), Some(_)) if is_wanted => self.obstacle(predecessors),
                 _ => Some("the previous entry is not committed"),

@@ -44,7 +44,7 @@ pub(in crate::node) struct Mover {
     /// Held by a SHARD MOVE, so that a second one is refused.
     command: tokio::sync::Mutex<()>,
     /// Held while a move is led or settled.
-    turn: tokio::sync::Mutex<()>,
+    moving: tokio::sync::Mutex<()>,
     /// The measured speed of copies, in cost per second.
     rate: AtomicU64,
     /// A token and its end. It keeps two operators apart, and safety does not depend on it.
@@ -64,7 +64,7 @@ impl Mover {
             routing,
             shard,
             command: Default::default(),
-            turn: Default::default(),
+            moving: Default::default(),
             rate: AtomicU64::new(FIRST_RATE),
             reservation: Mutex::default(),
             pauses: Mutex::default(),
@@ -111,7 +111,7 @@ impl Mover {
             self.pauses().remove(&token);
             return Ok(Reply::Ok);
         }
-        let _turn = self.take_turn().await?;
+        let _moving = self.lock_moves().await?;
         self.settle().await?;
         self.shard.discard_leftovers().await?;
         let until = Instant::now() + Duration::from_millis(time_ms);
@@ -126,9 +126,9 @@ impl Mover {
         pauses
     }
 
-    async fn take_turn(&self) -> Outcome<tokio::sync::MutexGuard<'_, ()>> {
-        let turn = timeout(self.core.settings.hold, self.turn.lock());
-        turn.await.map_err(|_| busy())
+    async fn lock_moves(&self) -> Outcome<tokio::sync::MutexGuard<'_, ()>> {
+        let moving = timeout(self.core.settings.hold, self.moving.lock());
+        moving.await.map_err(|_| busy())
     }
 
     /// The cost above which a slot's writers would be held for too long.
@@ -170,7 +170,7 @@ impl Mover {
     pub(super) async fn move_slots(&self, request: MoveRequest) -> Outcome<Reply> {
         self.check_token(request.token.as_deref(), None)?;
         let _command = self.command.try_lock().map_err(|_| busy())?;
-        let _turn = self.take_turn().await?;
+        let _moving = self.lock_moves().await?;
         if !self.pauses().is_empty() {
             return refusal(PAUSED);
         }

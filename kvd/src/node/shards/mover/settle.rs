@@ -17,7 +17,7 @@ const SETTLE_INTERVAL: Duration = Duration::from_millis(50);
 
 impl Mover {
     /// Aborts an undecided move, and delivers the decision. Returns when the target had it. The caller
-    /// has the turn.
+    /// holds `moving`.
     pub(super) async fn settle(&self) -> Outcome<Instant> {
         let mut delivered_at = Instant::now();
         while let Some(table) = self.routing.table()
@@ -89,7 +89,7 @@ impl Mover {
                 return;
             }
             if self.shard.leads()
-                && let Ok(_turn) = self.turn.try_lock()
+                && let Ok(_moving) = self.moving.try_lock()
                 && let Err(error) = (self.settle().await).and(self.shard.discard_leftovers().await)
             {
                 tracing::debug!(reason = reason(&error), "cannot yet finish or abort a move");

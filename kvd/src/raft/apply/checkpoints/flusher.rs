@@ -26,7 +26,7 @@ use crate::raft::snapshot;
 use crate::raft::snapshot::spool::Spool;
 use crate::raft::types::LogId;
 
-/// Sweep steps per job; flushes get their turn between jobs.
+/// Sweep steps per job; flushes run between jobs.
 const SWEEP_STEPS: usize = 16;
 
 enum FlushJob {

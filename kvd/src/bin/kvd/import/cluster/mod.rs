@@ -124,8 +124,8 @@ impl Topology {
         format!("{} {terms:?}", self.layout())
     }
 
-    /// The cluster as one node sees it now. `turn` chooses the node to try first.
-    pub(super) fn ask_one_node(&self, turn: usize) -> Result<Self> {
+    /// The cluster as one node sees it now. `rotation` chooses the node to try first.
+    pub(super) fn ask_one_node(&self, rotation: usize) -> Result<Self> {
         let Kind::Cluster(Members { seed, addrs }) = &self.kind else {
             return Ok(self.clone());
         };
@@ -133,7 +133,7 @@ impl Topology {
         for addr in addrs
             .iter()
             .cycle()
-            .skip(turn % addrs.len())
+            .skip(rotation % addrs.len())
             .take(addrs.len())
         {
             match probe(&seed.0.at(addr), &seed.0).map(|nodes| Self::of(seed, nodes)) {

@@ -20,8 +20,8 @@ const PATIENCE: Duration = Duration::from_secs(60);
 pub(super) struct Watch<'a> {
     import: &'a Import,
     pub(super) topology: Topology,
-    /// Counts the polls, which go to each node in turn.
-    turn: usize,
+    /// Counts the polls, which rotate through the nodes.
+    polls: usize,
     next_poll: Duration,
     /// Why the last survey has failed, and since when.
     problem: Option<(Failed, Duration)>,
@@ -32,7 +32,7 @@ impl<'a> Watch<'a> {
         Watch {
             import,
             topology,
-            turn: 0,
+            polls: 0,
             next_poll: stopwatch() + INTERVAL,
             problem: None,
         }
@@ -43,8 +43,8 @@ impl<'a> Watch<'a> {
         if !self.topology.is_cluster() || stopwatch() < self.next_poll {
             return Ok(());
         }
-        self.turn += 1;
-        let seen = self.topology.ask_one_node(self.turn);
+        self.polls += 1;
+        let seen = self.topology.ask_one_node(self.polls);
         self.next_poll = stopwatch() + INTERVAL;
         match seen {
             Ok(seen) if seen.layout() != self.topology.layout() => Err(Stop::Moved),
@@ -93,10 +93,10 @@ impl<'a> Watch<'a> {
 
     /// Explains each new problem.
     fn try_survey(&mut self, consequence: &str) -> Result<Option<Topology>, Failed> {
-        self.turn += 1;
+        self.polls += 1;
         let seen = self
             .topology
-            .ask_one_node(self.turn)
+            .ask_one_node(self.polls)
             .and_then(Topology::confirmed);
         let is_finishing = self.import.cutover.load(Ordering::Relaxed);
         match (&seen, &self.problem) {

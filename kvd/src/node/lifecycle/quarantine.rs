@@ -1,8 +1,8 @@
 //! Takes a node out of service that bootstrapped a second cluster in the place of a lost member.
 //!
 //! The sign is a member of another cluster that dials this address and expects another node id. A
-//! blank node then waits to be added again. A node that has taken writes keeps them and is fenced: a
-//! file in its data directory keeps it from serving until an operator decides.
+//! blank node then waits to be added again. A node that has taken writes keeps them and is
+//! quarantined: the file FENCED keeps it from serving until an operator decides.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -20,26 +20,26 @@ const REASON: &str = "this node has stopped serving: it has formed a second clus
     empty data directory (`kvd snapshot save --from` keeps its writes). To keep it separate, LEAVE it from \
     the other cluster, delete the file FENCED in its data directory and restart it";
 
-/// Whether this node is fenced.
-pub(super) struct Fence {
+/// Whether this node is quarantined.
+pub(super) struct Quarantine {
     file: PathBuf,
-    raised: AtomicBool,
+    imposed: AtomicBool,
 }
 
-impl Fence {
+impl Quarantine {
     pub(super) fn load(data_dir: &Path) -> Self {
         let file = data_dir.join("FENCED");
-        let raised = AtomicBool::new(file.exists());
-        Fence { file, raised }
+        let imposed = AtomicBool::new(file.exists());
+        Quarantine { file, imposed }
     }
 
-    /// Why the node does not serve, and the remedy; `None` unless it is fenced.
+    /// Why the node does not serve, and the remedy; `None` unless it is quarantined.
     pub(super) fn reason(&self) -> Option<&'static str> {
-        self.raised.load(Ordering::Acquire).then_some(REASON)
+        self.imposed.load(Ordering::Acquire).then_some(REASON)
     }
 
-    fn raise(&self) -> io::Result<()> {
-        self.raised.store(true, Ordering::Release);
+    fn impose(&self) -> io::Result<()> {
+        self.imposed.store(true, Ordering::Release);
         fs::replace_file(&self.file, format!("{REASON}\n").as_bytes())
     }
 }
@@ -82,7 +82,7 @@ impl Lifecycle {
             .core()
             .is_some_and(|core| core.changed_at() == 0 && identity.member)
         {
-            self.fence.raise()?;
+            self.quarantine.impose()?;
             tracing::error!(%peer, expected = %format!("{expected:016x}"), "{REASON}");
             self.withdraw().await;
         }
