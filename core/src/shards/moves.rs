@@ -1,4 +1,7 @@
 //! The steps of a move, on its source and on its target.
+//!
+//! Writes to the slots are frozen during the copy. That spares a catch-up phase, which might never
+//! end for a busy collection, and clients need no ASK.
 
 use super::{
     Chunk, Handover, Move, MoveId, Outcome, Run, ShardId, ShardState, is_importing,

@@ -1,4 +1,7 @@
 //! The key count: an ordinary entry that the store updates at apply.
+//!
+//! That makes DBSIZE one lookup. The price is an engine lookup for a write to an existing key that is
+//! not in the table.
 
 use bytes::Bytes;
 

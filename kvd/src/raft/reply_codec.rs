@@ -3,6 +3,8 @@
 //! ```text
 //! reply = kind u8 | number u64 or length u32 + bytes or count u32 + replies
 //! ```
+//!
+//! RESP3 would not do: it has only one null, and an aborted EXEC must stay `*-1` for a RESP2 client.
 
 use std::borrow::Cow;
 

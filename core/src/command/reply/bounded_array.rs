@@ -1,4 +1,6 @@
 //! Builds an array reply within the reply size limit.
+//!
+//! A longer reply becomes an error, because a disconnected client could not learn the outcome.
 
 use crate::command::table::spec::REPLY_BYTES_MAX;
 use crate::command::{Call, Failure};

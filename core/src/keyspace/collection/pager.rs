@@ -1,4 +1,6 @@
 //! A collection's pages: reads them, allocates them, and buffers one command's changes.
+//!
+//! A page is searched where the table holds it, and copied only for a change.
 
 use std::borrow::Cow;
 use std::cmp::Ordering;

@@ -6,6 +6,8 @@
 //!
 //! A generation is the keys that changed between two batches. Sealing it takes a snapshot, so the
 //! engine gets the whole state at one mark while later batches overwrite the table.
+//!
+//! A key that comes and goes within a generation never reaches the engine.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, OnceLock};

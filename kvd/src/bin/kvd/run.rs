@@ -1,4 +1,6 @@
 //! Assembles a node from its configuration, and runs it.
+//!
+//! Raft and its peer connections share one thread, which saves two wake-ups per message.
 
 use std::io::ErrorKind;
 use std::sync::Arc;

@@ -7,6 +7,8 @@
 //! ```
 //!
 //! The reserve is the working space that the engine asks for. See docs/operate/sizing.md.
+//!
+//! Space is budgeted ahead, since an engine can fill a volume within one sync.
 
 mod ballast;
 mod budget;

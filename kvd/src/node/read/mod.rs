@@ -12,6 +12,9 @@
 //! are late.
 //!
 //! openraft's own ReadIndex is not used: it can credit a late acknowledgement to a later request.
+//!
+//! Staleness counts from the start of the last applied round, because a follower can receive
+//! heartbeats and still lag.
 
 pub(super) mod replicas;
 pub(super) mod spool;

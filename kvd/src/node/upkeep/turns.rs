@@ -3,6 +3,9 @@
 //! This is Lamport's bakery. A member draws a ticket above all that it sees, and begins once few
 //! enough members hold a lower one. Only latency depends on it, so a member that does not answer, or
 //! is too old to know the request, counts as idle.
+//!
+//! A member asks before its checkpoint is due, and the flusher knows nothing of turns. So waiting for
+//! one never breaks a limit.
 
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;

@@ -1,4 +1,7 @@
 //! Runs the scripts of the leader's next entry, on a worker or on the Raft thread.
+//!
+//! A wake-up costs a good part of a sync, so a sole member runs short scripts in place. One that
+//! takes longer starts again on a worker.
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;

@@ -1,4 +1,6 @@
 //! Bounds the indexing work of an entry: by an estimate before the append, and by the count at apply.
+//!
+//! The estimate spares most new documents a deferral and a second trip through the log.
 
 use crate::command::table::columns::Family;
 use crate::command::{Group, Role, Spec, unwrapped};

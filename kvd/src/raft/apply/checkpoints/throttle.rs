@@ -1,5 +1,7 @@
 //! The write throttle: slows applying while the engine is behind, so that the backlog does not hit
 //! its limit and stall clients before the running flush ends.
+//!
+//! It spreads the remaining room over the flush's expected time, so writes slow down evenly.
 
 use std::sync::Mutex;
 use std::time::Duration;
