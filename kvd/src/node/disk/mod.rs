@@ -249,7 +249,9 @@ impl DiskGuard {
             }
             let guard = self.clone();
             env::blocking(workers, move || guard.measure_volume()).await;
-            machine.limit_unsynced(self.budget().unsynced_changes_max());
+            machine
+                .flusher()
+                .limit_unsynced(self.budget().unsynced_changes_max());
             let below = self.is_below();
             if below && !was_below {
                 on_below().await;

@@ -33,7 +33,7 @@ pub(in crate::node) fn backend_info(
     // The two indexes are not read atomically.
     let behind = applied.saturating_sub(durable);
     line("backend_durable_behind", behind.to_string());
-    if let Some(time) = core.machine.replay_time() {
+    if let Some(time) = core.machine.flusher().replay_time() {
         line("backend_replay_estimate_ms", time.as_millis().to_string());
     }
     let throttling = throttling(&core.machine);
@@ -51,7 +51,7 @@ pub(in crate::node) fn backend_info(
         "backend_throttle_remedy",
         throttling.remedy.unwrap_or_default(),
     );
-    let checkpointing = u8::from(core.machine.is_checkpointing());
+    let checkpointing = u8::from(core.machine.flusher().is_checkpointing());
     line("backend_checkpointing", checkpointing.to_string());
     line("backend_memory_budget_bytes", memory_budget.to_string());
     let counters = core.machine.store().counters();

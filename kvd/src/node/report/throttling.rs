@@ -12,7 +12,7 @@ const LSM_ENGINE: &str = "fjall";
 const SMALL_BACKLOG_BYTES_MAX: usize = 160 << 20;
 
 pub(super) fn throttling(machine: &StateMachine) -> Throttling {
-    let (stalled, store) = (machine.stalled(), machine.store());
+    let (stalled, store) = (machine.flusher().stalled(), machine.store());
     let (engine, backlog_bytes_max) = (store.engine(), store.counters().unflushed_bytes_max);
     let remedy = |limit| remedy(limit, engine.name(), engine.caps(), backlog_bytes_max);
     Throttling {

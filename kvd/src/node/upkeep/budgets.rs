@@ -35,6 +35,6 @@ impl Budgets {
 
     pub(in crate::node) fn impose(&self, machine: &StateMachine) {
         machine.store().set_budget(self.store());
-        machine.set_recovery_target(self.recovery_target);
+        machine.flusher().set_recovery_target(self.recovery_target);
     }
 }

@@ -122,7 +122,7 @@ impl Maintenance {
         let mut queued = None;
         loop {
             let turn = tick_or_turn(&mut every, &mut queued).await;
-            let is_engine_busy = self.core.machine.is_checkpointing()
+            let is_engine_busy = self.core.machine.flusher().is_checkpointing()
                 || self.compactor.running.load(Ordering::Relaxed);
             let applied = self.core.machine.progress().current().index;
             let durable = self.durable_index();
@@ -175,7 +175,7 @@ impl Maintenance {
                 (is_in_turn || log_waits) && log_bytes as f64 > bytes_max as f64 * EARLY_SHARE;
             let sync_near = synced.1.elapsed() >= SYNC_INTERVAL_BUSY.mul_f64(EARLY_SHARE)
                 || paused && is_in_turn
-                || self.core.machine.backlog_has_reached(EARLY_SHARE);
+                || self.core.machine.flusher().backlog_has_reached(EARLY_SHARE);
             let wants_turn = takes_turns
                 && applied > durable
                 && !is_engine_busy

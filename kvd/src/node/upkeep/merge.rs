@@ -49,12 +49,12 @@ impl Merger {
                 (busy_changes, busy_at) = (store.changes(), Instant::now());
             }
             let has_deltas = store.delta_counts().deltas > 0;
-            if has_deltas && self.machine.merge_deltas(false).await {
+            if has_deltas && self.machine.flusher().merge_deltas(false).await {
                 continue;
             }
             let (started, reads) = (Instant::now(), has_deltas.then(|| self.reads()));
             let is_quiet = busy_at.elapsed() >= QUIET_PERIOD;
-            if !(has_deltas && is_quiet && self.machine.merge_deltas(true).await) {
+            if !(has_deltas && is_quiet && self.machine.flusher().merge_deltas(true).await) {
                 sleep(POLL_INTERVAL).await;
             } else if reads.is_some_and(|before| self.reads() >= before + BUSY_READS) {
                 sleep(started.elapsed() * REST_FACTOR).await;

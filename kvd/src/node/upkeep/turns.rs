@@ -74,7 +74,7 @@ impl Turns {
     pub(in crate::node) fn answer_ticket(&self, chore: Chore) -> Response {
         // A checkpoint that a limit forces has no turn, but the others should wait for it.
         let ticket = match chore {
-            Chore::Checkpoint if self.core.machine.is_checkpointing() => BUSY,
+            Chore::Checkpoint if self.core.machine.flusher().is_checkpointing() => BUSY,
             _ => self.tickets.ticket(chore),
         };
         Response::Reply(Reply::Int(ticket))

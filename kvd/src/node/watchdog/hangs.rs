@@ -180,7 +180,7 @@ fn engine_calls(core: &Core) -> Vec<(Wait, u64)> {
     // Other calls may have to wait for a rewrite. That is a fault only where it stops the cluster.
     let is_rewriting = core.is_rewriting();
     let stops_others = core.term_led_by_raft().is_some() && core.alone().is_none()
-        || core.vitals.sidelined().is_some() && core.machine.is_throttled();
+        || core.vitals.sidelined().is_some() && core.machine.flusher().is_throttled();
     let calls = core
         .engine_calls()
         .into_iter()
@@ -190,7 +190,11 @@ fn engine_calls(core: &Core) -> Vec<(Wait, u64)> {
             Call::Replace | Call::Compact => (Wait::Rewrite, number),
         });
     let applied = core.machine.progress().current().index;
-    let room = core.machine.is_throttled().then_some((Wait::Room, applied));
+    let room = core
+        .machine
+        .flusher()
+        .is_throttled()
+        .then_some((Wait::Room, applied));
     let counts = |(wait, _): &(Wait, u64)| *wait == Wait::Rewrite || !is_rewriting || stops_others;
     calls.chain(room).filter(counts).collect()
 }

@@ -29,7 +29,7 @@ pub(super) async fn run(core: &Core, peers: &RequestClient) {
         let before = core.fitness();
         sleep(POLL_INTERVAL).await;
         let own = core.fitness();
-        in_large_checkpoint = core.machine.is_checkpointing()
+        in_large_checkpoint = core.machine.flusher().is_checkpointing()
             && (in_large_checkpoint
                 || core.machine.store().waiting().bytes > LARGE_CHECKPOINT_BYTES);
         let leads = matches!(core.leadership(), Leadership::Mine { .. });

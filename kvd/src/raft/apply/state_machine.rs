@@ -19,7 +19,6 @@ use tokio::time::Instant;
 use super::checkpoints::flusher::Flusher;
 pub use super::checkpoints::recovery::recover;
 pub(crate) use super::checkpoints::schedule::BacklogLimit;
-use super::checkpoints::stalls::Stalled;
 use super::entries::digests::Digests;
 use super::entries::executor::Executor;
 use super::jobs::{ApplyJob, SnapshotJob, run, spool};
@@ -310,12 +309,6 @@ impl StateMachine {
         while self.inner.flusher.sweep().await {}
     }
 
-    /// Merges one key range of the deltas if that is due, or with `all` if there is any; returns
-    /// whether it did.
-    pub(crate) async fn merge_deltas(&self, all: bool) -> bool {
-        self.inner.flusher.merge(all).await
-    }
-
     /// Returns dead space to the file system. For a volatile engine that means a new snapshot file.
     pub(crate) async fn compact(&self) -> io::Result<()> {
         match self.has_durable_engine() {
@@ -324,38 +317,8 @@ impl StateMachine {
         }
     }
 
-    /// Sets how many changes may be applied between two syncs of the engine.
-    pub(crate) fn limit_unsynced(&self, changes: u64) {
-        self.inner.flusher.limit_unsynced(changes);
-    }
-
-    pub(crate) fn set_recovery_target(&self, target: std::time::Duration) {
-        self.inner.flusher.set_recovery_target(target);
-    }
-
-    /// The estimated time of a replay after a crash now; `None` for a volatile engine.
-    pub(crate) fn replay_time(&self) -> Option<std::time::Duration> {
-        self.inner.flusher.replay_time()
-    }
-
-    /// How much writes have been throttled or stopped because the engine was behind.
-    pub(crate) fn stalled(&self) -> Stalled {
-        self.inner.flusher.stalled()
-    }
-
-    /// Whether the next entries wait for the engine now.
-    pub(crate) fn is_throttled(&self) -> bool {
-        self.inner.flusher.is_throttled()
-    }
-
-    /// Whether a checkpoint is running. Its [durable position](Self::durable) is set before it ends.
-    pub(crate) fn is_checkpointing(&self) -> bool {
-        self.inner.flusher.is_checkpointing()
-    }
-
-    /// Whether the backlog has reached this share of what makes the flusher begin a checkpoint.
-    pub(crate) fn backlog_has_reached(&self, share: f64) -> bool {
-        self.inner.flusher.backlog_has_reached(share)
+    pub(crate) fn flusher(&self) -> &Flusher {
+        &self.inner.flusher
     }
 
     /// Removes received snapshot files that the log has moved past.

@@ -142,7 +142,7 @@ impl Flusher {
     }
 
     /// Reports the replay work of newly applied entries. Never blocks.
-    pub(crate) fn applied(&self, work: Duration) {
+    pub(in crate::raft::apply) fn applied(&self, work: Duration) {
         self.checkpoints.add(work);
         self.wake();
     }
@@ -155,7 +155,7 @@ impl Flusher {
     }
 
     /// Applies backpressure: blocks at the backlog's limit, and throttles below it.
-    pub(crate) async fn room(&self) -> io::Result<()> {
+    pub(in crate::raft::apply) async fn room(&self) -> io::Result<()> {
         let mut changes = self.room.subscribe();
         loop {
             if *changes.borrow_and_update() {
@@ -182,14 +182,17 @@ impl Flusher {
         self.stalls.report()
     }
 
+    /// Whether the next entries wait for the engine now.
     pub(crate) fn is_throttled(&self) -> bool {
         self.stalls.is_running()
     }
 
+    /// Whether a checkpoint is running. Its durable position is set before it ends.
     pub(crate) fn is_checkpointing(&self) -> bool {
         self.checkpointing.load(Ordering::Acquire)
     }
 
+    /// Whether the backlog has reached this share of what makes the flusher begin a checkpoint.
     pub(crate) fn backlog_has_reached(&self, share: f64) -> bool {
         self.checkpoints.has_reached(share)
     }
@@ -201,20 +204,20 @@ impl Flusher {
     }
 
     /// Deletes some garbage; returns whether more is left.
-    pub(crate) async fn sweep(&self) -> bool {
+    pub(in crate::raft::apply) async fn sweep(&self) -> bool {
         let asked = self.worker.ask(|done| FlushJob::Sweep { done });
         asked.await.unwrap_or(false)
     }
 
     /// Merges one key range of the deltas if that is due, or with `all` if there is any; returns
     /// whether it did.
-    pub(crate) async fn merge(&self, all: bool) -> bool {
+    pub(crate) async fn merge_deltas(&self, all: bool) -> bool {
         let asked = self.worker.ask(|done| FlushJob::Merge { all, done });
         asked.await.unwrap_or(false)
     }
 
     /// Compacts the engine. Changes accumulate in the table meanwhile.
-    pub(crate) async fn compact(&self) -> io::Result<()> {
+    pub(in crate::raft::apply) async fn compact(&self) -> io::Result<()> {
         let asked = self.worker.ask(|done| FlushJob::Compact { done });
         asked.await.ok_or_else(ended)?
     }
@@ -233,6 +236,7 @@ impl Flusher {
         self.wake();
     }
 
+    /// The estimated time of a replay after a crash now; `None` for a volatile engine.
     pub(crate) fn replay_time(&self) -> Option<Duration> {
         self.checkpoints.replay_time()
     }
@@ -243,14 +247,18 @@ impl Flusher {
     }
 
     /// Makes the applied state durable.
-    pub(crate) async fn sync(&self) -> io::Result<Position> {
+    pub(in crate::raft::apply) async fn sync(&self) -> io::Result<Position> {
         let asked = self.worker.ask(|done| FlushJob::Sync { done });
         asked.await.ok_or_else(ended)?
     }
 
     /// Installs a snapshot unless the state, which ends at `own`, is as new; returns whether it
     /// did. Nothing may be applied meanwhile.
-    pub(crate) async fn install(&self, spool: Spool, own: Option<LogId>) -> io::Result<bool> {
+    pub(in crate::raft::apply) async fn install(
+        &self,
+        spool: Spool,
+        own: Option<LogId>,
+    ) -> io::Result<bool> {
         let asked = self
             .worker
             .ask(|done| FlushJob::Install { spool, own, done });
@@ -258,13 +266,13 @@ impl Flusher {
     }
 
     /// Flushes everything and closes the engine.
-    pub(crate) async fn close(&self) -> io::Result<()> {
+    pub(in crate::raft::apply) async fn close(&self) -> io::Result<()> {
         let asked = self.worker.ask(|done| FlushJob::Close { done });
         asked.await.ok_or_else(ended)?
     }
 
     /// Drops the queued jobs.
-    pub(crate) fn clear(&self) {
+    pub(in crate::raft::apply) fn clear(&self) {
         self.worker.clear();
     }
 }

@@ -169,16 +169,19 @@ async fn apply_blocks_at_the_unflushed_limit_until_a_flush_ends() {
         tokio::task::yield_now().await;
     }
     // The stall is reported while it lasts.
-    let before = watched.stalled().total;
-    assert!(watched.is_checkpointing());
-    assert!(watched.stalled().total > before);
-    assert_eq!(watched.stalled().limit, Some(BacklogLimit::Memory));
+    let before = watched.flusher().stalled().total;
+    assert!(watched.flusher().is_checkpointing());
+    assert!(watched.flusher().stalled().total > before);
+    assert_eq!(
+        watched.flusher().stalled().limit,
+        Some(BacklogLimit::Memory)
+    );
     barrier.open();
     applying.await;
     // It stops growing once it has ended.
-    let at_the_end = watched.stalled().total;
+    let at_the_end = watched.flusher().stalled().total;
     tokio::task::yield_now().await;
-    assert_eq!(watched.stalled().total, at_the_end);
+    assert_eq!(watched.flusher().stalled().total, at_the_end);
     let seen = observer.waiting.lock().unwrap().clone();
     assert_eq!(seen.len() as u64, index + 1);
     assert!(seen[seen.len() - 1] < UNFLUSHED_MAX);
