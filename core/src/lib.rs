@@ -20,6 +20,7 @@ pub mod hex;
 pub mod json;
 pub mod keyspace;
 pub mod level;
+pub mod lock;
 pub mod pubsub;
 pub mod rdb;
 pub mod resp;

@@ -4,6 +4,7 @@ use std::collections::VecDeque;
 use std::sync::Mutex;
 use std::time::Duration;
 
+use kvd_core::lock::Locked as _;
 use tokio::time::Instant;
 
 /// Rate-limits log lines: the same line once a minute, different ones a few times a second.
@@ -36,7 +37,7 @@ impl Throttle {
     /// `None` to suppress the line, or the number of lines suppressed since the last one.
     pub(crate) fn pass(&self, line: String) -> Option<u64> {
         let now = Instant::now();
-        let said = &mut *self.state.lock().expect("no panic while held");
+        let said = &mut *self.state.locked();
         said.lines
             .retain(|(at, _)| now.duration_since(*at) < Self::REPEAT_AFTER);
         let repeated = said.lines.iter().any(|(_, known)| *known == line);

@@ -6,9 +6,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::Ordering::SeqCst;
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64};
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, Mutex};
 
 use kvd_core::keyspace::{Phase, SlotRange};
+use kvd_core::lock::Locked as _;
 use kvd_core::resp::Reply;
 use kvd_core::shards::{Member, Shard, ShardId, ShardState, Step};
 use kvd_core::wire_struct;
@@ -172,7 +173,7 @@ impl Routing {
 
     /// Forgets the table before a cluster's state is opened.
     pub(crate) fn reset(&self, cluster: u128) {
-        *self.own() = Own {
+        *self.own.locked() = Own {
             cluster,
             ..Own::default()
         };
@@ -199,7 +200,7 @@ impl Routing {
     }
 
     pub(crate) fn install(&self, state: Option<ShardState>) {
-        self.publish(&self.own(), state);
+        self.publish(&self.own.locked(), state);
     }
 
     fn publish(&self, own: &Own, state: Option<ShardState>) {
@@ -217,7 +218,7 @@ impl Routing {
     }
 
     fn update(&self, change: impl FnOnce(&mut Own)) {
-        let mut own = self.own();
+        let mut own = self.own.locked();
         change(&mut own);
         self.publish(&own, self.table().map(|table| table.state.clone()));
     }
@@ -234,13 +235,13 @@ impl Routing {
 
     /// The shard's leader has answered, and its map has been judged.
     pub(crate) fn note_heard(&self, id: ShardId) {
-        if let Some(unheard) = &mut self.own().unheard {
+        if let Some(unheard) = &mut self.own.locked().unheard {
             unheard.remove(&id);
         }
     }
 
     pub(crate) fn has_heard(&self, id: ShardId) -> bool {
-        (self.own().unheard.as_ref()).is_some_and(|unheard| !unheard.contains(&id))
+        (self.own.locked().unheard.as_ref()).is_some_and(|unheard| !unheard.contains(&id))
     }
 
     pub(crate) fn has_heard_all(&self) -> bool {
@@ -250,7 +251,7 @@ impl Routing {
 
     /// Records whether the member's own shard has answered at its address, or another cluster.
     pub(crate) fn note_address(&self, member: u64, is_its_own: bool) {
-        let mut displaced = self.displaced.lock().expect("no panic while held");
+        let mut displaced = self.displaced.locked();
         match is_its_own {
             true => displaced.remove(&member),
             false => displaced.insert(member),
@@ -259,7 +260,7 @@ impl Routing {
 
     /// Where clients are sent for a member of another shard.
     pub(crate) fn client_addr<'m>(&self, member: &'m Member, tls: bool) -> Option<&'m str> {
-        let displaced = self.displaced.lock().expect("no panic while held");
+        let displaced = self.displaced.locked();
         (member.client_addr(tls)).filter(|_| !displaced.contains(&member.id))
     }
 
@@ -283,7 +284,7 @@ impl Routing {
             fence,
             digests,
         };
-        self.sightings().insert(shard.id, sighting);
+        self.sightings.locked().insert(shard.id, sighting);
     }
 
     /// Whether the node has yet to ask one of the other shards for its leader.
@@ -297,7 +298,7 @@ impl Routing {
     }
 
     pub(crate) fn sighting(&self, shard: &Shard) -> Option<Sighting> {
-        let sighting = self.sightings().get(&shard.id).cloned();
+        let sighting = self.sightings.locked().get(&shard.id).cloned();
         sighting.filter(|sighting| sighting.report.cluster == shard.cluster)
     }
 
@@ -327,14 +328,6 @@ impl Routing {
             Some((host, port)) => format!("MOVED {slot} {}:{port}", kvd_core::address::bare(host)),
             None => "CLUSTERDOWN Hash slot not served".to_owned(),
         })
-    }
-
-    fn own(&self) -> MutexGuard<'_, Own> {
-        self.own.lock().expect("no panic while held")
-    }
-
-    fn sightings(&self) -> MutexGuard<'_, BTreeMap<ShardId, Sighting>> {
-        self.sightings.lock().expect("no panic while held")
     }
 }
 

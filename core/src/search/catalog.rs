@@ -15,6 +15,7 @@ use bytes::Bytes;
 use super::schema::Schema;
 use crate::keyspace::collection::{put_sized, put_varint, sized, varint};
 use crate::keyspace::{CatalogHash, DATABASES, Failure, Txn, View};
+use crate::lock::Locked as _;
 
 const FORMAT: u64 = 1;
 
@@ -63,7 +64,7 @@ impl Catalog {
         let Some(hash) = view.catalog_hash()? else {
             return Ok(Arc::default());
         };
-        let cache = CACHE.lock().expect("no panic while held");
+        let cache = CACHE.locked();
         if let Some((_, catalog)) = cache.iter().find(|(known, _)| *known == hash) {
             return Ok(catalog.clone());
         }
@@ -139,7 +140,7 @@ impl Catalog {
 
     fn cache(self, hash: CatalogHash) -> Arc<Catalog> {
         let catalog = Arc::new(self);
-        let mut cache = CACHE.lock().expect("no panic while held");
+        let mut cache = CACHE.locked();
         cache.retain(|(known, _)| *known != hash);
         cache.truncate(CACHED_MAX - 1);
         cache.push_front((hash, catalog.clone()));

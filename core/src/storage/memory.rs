@@ -1,7 +1,7 @@
 //! An in-memory engine for tests and simulations. A simulated crash restores the last synced state.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
 use kvd_plugin_api::space::DELTA_CHANGES_MIN;
@@ -10,6 +10,7 @@ use super::{
     Caps, Engine, EngineView, Error, ErrorKind, Feed, Flow, Limits, Mark, Op, Range, Read, Result,
     between, scan_map,
 };
+use crate::lock::Locked as _;
 
 type Map = BTreeMap<Bytes, Bytes>;
 
@@ -67,7 +68,7 @@ impl MemoryEngine {
 
     /// Simulates a power failure: reverts to the state of the last sync.
     pub fn crash(&self) {
-        let mut state = self.lock();
+        let mut state = self.state.locked();
         let state = &mut *state;
         match &mut state.undo {
             None => state.map = Arc::default(),
@@ -86,16 +87,12 @@ impl MemoryEngine {
 
     /// The number of entries.
     pub fn len(&self) -> usize {
-        self.lock().map.len()
+        self.state.locked().map.len()
     }
 
     /// Whether there is no entry.
     pub fn is_empty(&self) -> bool {
         self.len() == 0
-    }
-
-    fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().expect("no panic while held")
     }
 }
 
@@ -114,7 +111,7 @@ impl State {
 
 impl Read for MemoryEngine {
     fn get(&self, key: &[u8], out: &mut dyn FnMut(&[u8])) -> Result<bool> {
-        let value = self.lock().map.get(key).cloned();
+        let value = self.state.locked().map.get(key).cloned();
         Ok(value.is_some_and(|value| {
             out(&value);
             true
@@ -122,7 +119,7 @@ impl Read for MemoryEngine {
     }
 
     fn scan(&self, range: Range<'_>, out: &mut dyn FnMut(&[u8], &[u8]) -> Flow) -> Result<()> {
-        let map = self.lock().map.clone();
+        let map = self.state.locked().map.clone();
         scan_map(&map, range, out);
         Ok(())
     }
@@ -146,11 +143,11 @@ impl Engine for MemoryEngine {
     }
 
     fn mark(&self) -> Result<Mark> {
-        Ok(self.lock().mark.clone())
+        Ok(self.state.locked().mark.clone())
     }
 
     fn write(&self, batch: &[Op<'_>], mark: &Mark) -> Result<()> {
-        let mut state = self.lock();
+        let mut state = self.state.locked();
         for op in batch {
             match *op {
                 Op::Put(key, value) => state.set(
@@ -176,7 +173,7 @@ impl Engine for MemoryEngine {
     }
 
     fn sync(&self) -> Result<Mark> {
-        let mut state = self.lock();
+        let mut state = self.state.locked();
         if let Some(undo) = &mut state.undo {
             undo.clear();
             state.synced = state.mark.clone();
@@ -188,7 +185,7 @@ impl Engine for MemoryEngine {
         if !self.caps.contains(Caps::VIEW) {
             return Err(Error::unsupported("view"));
         }
-        let state = self.lock();
+        let state = self.state.locked();
         Ok(Box::new(MemoryView {
             map: state.map.clone(),
             mark: state.mark.clone(),
@@ -208,7 +205,7 @@ impl Engine for MemoryEngine {
                 "entries of a replacement are not in ascending order",
             ));
         }
-        let mut state = self.lock();
+        let mut state = self.state.locked();
         let old = std::mem::replace(&mut state.map, Arc::new(map));
         state.mark = mark.clone();
         if let Some(undo) = &mut state.undo {

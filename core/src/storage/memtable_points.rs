@@ -13,6 +13,7 @@ use hashbrown::hash_table::Entry;
 use super::Range;
 use super::runs::{self, Run};
 use super::table::spread;
+use crate::lock::Locked as _;
 
 /// A value, or `None` for a tombstone.
 type Value = Option<Bytes>;
@@ -210,7 +211,7 @@ impl Points {
         if !first_bytes.any(|byte| self.has_first_byte(byte)) {
             return;
         }
-        let mut order = self.order.lock().expect("no panic while held");
+        let mut order = self.order.locked();
         if order.slots < self.slots.len() {
             let new = (order.slots..self.slots.len()).map(|slot| self.key(slot));
             order.runs.push(Arc::new(Run::sorted(new)));

@@ -1,11 +1,12 @@
 //! ACL LOG: the latest denied commands and failed logins on this node.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::{Mutex, MutexGuard};
+use std::sync::Mutex;
 use std::time::Duration;
 
 use bytes::Bytes;
 use kvd_core::level::Redis;
+use kvd_core::lock::Locked as _;
 use kvd_core::resp::Reply;
 use tokio::time::Instant;
 
@@ -77,7 +78,7 @@ impl DenialLog {
             next_id,
             totals,
             ..
-        } = &mut *self.lock();
+        } = &mut *self.0.locked();
         *totals.entry(reason).or_default() += 1;
         let mut recent = newest_first.iter().take(MERGE_ENTRIES);
         let earlier =
@@ -101,15 +102,15 @@ impl DenialLog {
 
     /// As in Redis, it takes effect with the next entry.
     pub(crate) fn set_limit(&self, len_max: usize) {
-        self.lock().len_max = len_max;
+        self.0.locked().len_max = len_max;
     }
 
     pub(crate) fn clear(&self) {
-        self.lock().newest_first.clear();
+        self.0.locked().newest_first.clear();
     }
 
     pub(crate) fn latest(&self, count: usize, wall_ms: u64, redis: Redis) -> Reply {
-        let mut entries = self.lock();
+        let mut entries = self.0.locked();
         let origin = *entries.origin.get_or_insert((Instant::now(), wall_ms));
         let latest = entries.newest_first.iter().take(count);
         Reply::Array(latest.map(|entry| entry.reply(origin, redis)).collect())
@@ -117,15 +118,11 @@ impl DenialLog {
 
     /// The number of denials for this reason since the start or [`Self::reset_totals`].
     pub(crate) fn total(&self, reason: &str) -> u64 {
-        self.lock().totals.get(reason).copied().unwrap_or(0)
+        self.0.locked().totals.get(reason).copied().unwrap_or(0)
     }
 
     pub(crate) fn reset_totals(&self) {
-        self.lock().totals.clear();
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Entries> {
-        self.0.lock().expect("no panic while held")
+        self.0.locked().totals.clear();
     }
 }
 

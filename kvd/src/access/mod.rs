@@ -14,6 +14,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use kvd_core::command::replicated::acl::{DEFAULT_USER, User, Users};
 use kvd_core::keyspace::corruption;
+use kvd_core::lock::Locked as _;
 use kvd_core::storage;
 use sha2::{Digest as _, Sha256};
 use tokio::time::Instant;
@@ -69,7 +70,7 @@ pub(crate) struct Caller {
 
 impl Access {
     pub(crate) fn directory(&self) -> Directory {
-        self.directory.lock().expect("no panic while held").clone()
+        self.directory.locked().clone()
     }
 
     pub(crate) fn stores_default_user(&self) -> bool {
@@ -78,21 +79,15 @@ impl Access {
 
     pub(crate) fn set_requirepass(&self, password: Option<&str>) {
         let digest = password.map(|it| Bytes::copy_from_slice(&Sha256::digest(it)));
-        *self.requirepass.lock().expect("no panic while held") = digest;
+        *self.requirepass.locked() = digest;
     }
 
     pub(crate) fn requirepass_digest(&self) -> Option<Bytes> {
-        self.requirepass
-            .lock()
-            .expect("no panic while held")
-            .clone()
+        self.requirepass.locked().clone()
     }
 
     pub(crate) fn observe(&self, observer: Weak<dyn Observer>) {
-        self.observers
-            .lock()
-            .expect("no panic while held")
-            .push(observer);
+        self.observers.locked().push(observer);
     }
 
     /// Takes a committed value of the users, unless a newer one is known.
@@ -143,8 +138,8 @@ impl Access {
 
     /// `edit` returns whether it has changed anything.
     fn change(&self, edit: impl FnOnce(&mut Directory) -> bool) {
-        let observers = self.observers.lock().expect("no panic while held");
-        if edit(&mut self.directory.lock().expect("no panic while held")) {
+        let observers = self.observers.locked();
+        if edit(&mut self.directory.locked()) {
             let directory = self.directory();
             for observer in observers.iter().filter_map(Weak::upgrade) {
                 observer.users_changed(&directory);

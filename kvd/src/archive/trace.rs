@@ -4,6 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::Mutex;
 
+use kvd_core::lock::Locked as _;
+
 use super::folder::{Departure, Folder, Listing, newest_first};
 use super::piece::{Kind, Piece};
 use super::{Store, Timeline};
@@ -17,7 +19,7 @@ pub(crate) struct InnerHashes(Mutex<BTreeMap<(Piece, u64), HistoryHash>>);
 impl InnerHashes {
     /// `None` if the piece is damaged.
     fn at(&self, store: &Store, log: &Piece, index: u64) -> io::Result<Option<HistoryHash>> {
-        let known = || self.0.lock().expect("no panic while held");
+        let known = || self.0.locked();
         if let Some(hash) = known().get(&(*log, index)) {
             return Ok(Some(*hash));
         }

@@ -8,6 +8,7 @@ use std::io::{self, Read};
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
+use kvd_core::lock::Locked as _;
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
@@ -45,7 +46,7 @@ impl Lane {
         let permit = self.threads.clone().acquire_owned().await.ok()?;
         let progress = Arc::new(Mutex::new(Instant::now()));
         {
-            let mut jobs = self.jobs.lock().expect("no panic while held");
+            let mut jobs = self.jobs.locked();
             jobs.retain(|job| job.strong_count() > 0);
             jobs.push(Arc::downgrade(&progress));
         }
@@ -59,9 +60,9 @@ impl Lane {
 
     /// The longest time for which a running job has made no progress.
     pub(crate) fn stalled_for(&self) -> Duration {
-        let jobs = self.jobs.lock().expect("no panic while held");
+        let jobs = self.jobs.locked();
         let running = jobs.iter().filter_map(Weak::upgrade);
-        let stalls = running.map(|last| last.lock().expect("no panic while held").elapsed());
+        let stalls = running.map(|last| last.locked().elapsed());
         stalls.max().unwrap_or_default()
     }
 }
@@ -70,7 +71,7 @@ impl Lane {
 /// outside a [`Lane`].
 pub(crate) fn note_progress() {
     if let Some(last) = CURRENT.with_borrow(Weak::upgrade) {
-        *last.lock().expect("no panic while held") = Instant::now();
+        *last.locked() = Instant::now();
     }
 }
 

@@ -4,6 +4,7 @@ use std::pin::Pin;
 use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll, Waker};
 
+use kvd_core::lock::Locked as _;
 use rand::{SeedableRng, rngs::StdRng};
 
 use super::Random;
@@ -34,7 +35,7 @@ impl<F: Future> Future for Pausable<F> {
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<F::Output> {
         {
-            let mut pause = self.pause.lock().expect("no panic while held");
+            let mut pause = self.pause.locked();
             if pause.paused {
                 pause.waiting.push(context.waker().clone());
                 return Poll::Pending;
@@ -73,23 +74,20 @@ impl NodeScope {
             future: Box::pin(future),
             pause: self.pause.clone(),
         });
-        tasks
-            .lock()
-            .expect("no panic while held")
-            .push(handle.abort_handle());
+        tasks.locked().push(handle.abort_handle());
         handle
     }
 
     /// Suspends the node's tasks until [`resume`](Self::resume), like SIGSTOP. Needs a `crashable`
     /// scope.
     pub fn pause(&self) {
-        self.pause.lock().expect("no panic while held").paused = true;
+        self.pause.locked().paused = true;
     }
 
     /// Resumes the node's tasks.
     pub fn resume(&self) {
         let waiting = {
-            let mut pause = self.pause.lock().expect("no panic while held");
+            let mut pause = self.pause.locked();
             pause.paused = false;
             std::mem::take(&mut pause.waiting)
         };
@@ -102,7 +100,7 @@ impl NodeScope {
     pub async fn crash(&self) {
         let Some(tasks) = &self.tasks else { return };
         loop {
-            let left = std::mem::take(&mut *tasks.lock().expect("no panic while held"));
+            let left = std::mem::take(&mut *tasks.locked());
             if left.iter().all(tokio::task::AbortHandle::is_finished) {
                 return;
             }

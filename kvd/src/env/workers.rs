@@ -3,6 +3,7 @@
 use std::collections::VecDeque;
 use std::sync::{Arc, Condvar, Mutex};
 
+use kvd_core::lock::Locked as _;
 use tokio::sync::oneshot;
 
 use super::{Wake, Workers};
@@ -23,19 +24,16 @@ impl<J> Default for Queue<J> {
 impl<J> Queue<J> {
     /// Adds a job at the end.
     pub fn push(&self, job: J) {
-        self.jobs
-            .lock()
-            .expect("no panic while held")
-            .push_back(job);
+        self.jobs.locked().push_back(job);
     }
 
     fn is_empty(&self) -> bool {
-        self.jobs.lock().expect("no panic while held").is_empty()
+        self.jobs.locked().is_empty()
     }
 
     /// Takes all queued jobs.
     pub fn take_all(&self) -> VecDeque<J> {
-        std::mem::take(&mut *self.jobs.lock().expect("no panic while held"))
+        std::mem::take(&mut *self.jobs.locked())
     }
 }
 
@@ -70,7 +68,7 @@ impl<J: Send + 'static> Worker<J> {
         let handle: Arc<Mutex<Handle<J>>> = Arc::new(Mutex::new(Box::new(handle)));
         let (jobs, own) = (queue.clone(), handle.clone());
         let run = move || {
-            let mut handle = own.lock().expect("no panic while held");
+            let mut handle = own.locked();
             let goes_on = handle(jobs.take_all());
             if !goes_on {
                 *handle = Box::new(|_| false);
@@ -131,7 +129,7 @@ struct ThreadWake {
 
 impl Wake for ThreadWake {
     fn wake(&self) {
-        let mut pending = self.pending.lock().expect("no panic while held");
+        let mut pending = self.pending.locked();
         if !*pending {
             *pending = true;
             self.signal.notify_one();
@@ -154,7 +152,7 @@ impl Workers for Threads {
             .name(name.to_owned())
             .spawn(move || {
                 loop {
-                    let mut pending = own.pending.lock().expect("no panic while held");
+                    let mut pending = own.pending.locked();
                     while !*pending {
                         pending = own.signal.wait(pending).expect("no panic while held");
                     }

@@ -16,6 +16,7 @@ use std::sync::{Mutex, Weak};
 use kvd_core::command;
 use kvd_core::command::Spec;
 use kvd_core::keyspace::Lookups;
+use kvd_core::lock::Locked as _;
 use tokio::time::{Duration, Instant};
 
 use self::timing::{Histogram, Timing, percentile};
@@ -158,7 +159,7 @@ impl Metrics {
     /// Records an error reply by its prefix.
     pub fn error(&self, prefix: &str) {
         self.error_total.fetch_add(1, Relaxed);
-        let mut errors = self.errors.lock().expect("no panic while held");
+        let mut errors = self.errors.locked();
         if let Some(count) = errors.get_mut(prefix) {
             *count += 1;
         } else if errors.len() < ERROR_PREFIXES_MAX && is_field_name(prefix) {
@@ -168,7 +169,7 @@ impl Metrics {
 
     /// Commands, input bytes and output bytes per second, over at least the last half second.
     pub fn rates(&self) -> [f64; 3] {
-        let mut window = self.window.lock().expect("no panic while held");
+        let mut window = self.window.locked();
         let now = Instant::now();
         let passed = now.saturating_duration_since(window.since);
         if passed >= RATE_WINDOW {
@@ -204,7 +205,7 @@ impl Metrics {
 
     /// The lines of INFO's `# Errorstats`.
     pub fn error_lines(&self, out: &mut String) {
-        for (prefix, count) in &*self.errors.lock().expect("no panic while held") {
+        for (prefix, count) in &*self.errors.locked() {
             line(
                 out,
                 &format!("errorstat_{prefix}"),
@@ -288,13 +289,13 @@ impl Metrics {
         ] {
             counter.store(0, Relaxed);
         }
-        self.errors.lock().expect("no panic while held").clear();
+        self.errors.locked().clear();
         for stat in self.per_command.values() {
             stat.times.reset();
             stat.rejected.store(0, Relaxed);
             stat.failed.store(0, Relaxed);
         }
-        *self.window.lock().expect("no panic while held") = Window::new(Instant::now());
+        *self.window.locked() = Window::new(Instant::now());
     }
 }
 

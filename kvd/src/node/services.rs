@@ -2,6 +2,8 @@
 
 use std::sync::{Arc, Mutex, MutexGuard};
 
+use kvd_core::lock::Locked as _;
+
 use super::core::Core;
 use super::core::fitness::Willingness;
 use super::disk::DiskGuard;
@@ -78,7 +80,7 @@ impl Resources {
     }
 
     pub(super) fn budgets(&self) -> MutexGuard<'_, Budgets> {
-        self.budgets.lock().expect("no panic while held")
+        self.budgets.locked()
     }
 }
 

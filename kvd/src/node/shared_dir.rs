@@ -5,6 +5,7 @@ use std::ops::{Deref, DerefMut};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
+use kvd_core::lock::Locked as _;
 use tokio::time::timeout;
 
 use crate::data_dir::incarnation::{Incarnation, Incarnations};
@@ -40,13 +41,13 @@ impl SharedDir {
     /// Waits for a running update, and so for the disk.
     pub(super) fn lock(&self) -> DirGuard<'_> {
         DirGuard {
-            dir: self.0.dir.lock().expect("no panic while held"),
+            dir: self.0.dir.locked(),
             stored: &self.0.stored,
         }
     }
 
     pub(super) fn identity(&self) -> Identity {
-        self.0.stored.lock().expect("no panic while held").clone()
+        self.0.stored.locked().clone()
     }
 
     /// [`DataDir::note_peer`] on a worker. If the disk takes longer than `patience`, a later
@@ -100,6 +101,6 @@ impl DerefMut for DirGuard<'_> {
 
 impl Drop for DirGuard<'_> {
     fn drop(&mut self) {
-        *self.stored.lock().expect("no panic while held") = self.dir.identity().clone();
+        *self.stored.locked() = self.dir.identity().clone();
     }
 }

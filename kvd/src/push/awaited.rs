@@ -1,13 +1,14 @@
 //! The keys that blocked clients wait for, their queues, and which of them have changed.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Mutex;
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::SeqCst;
-use std::sync::{Mutex, MutexGuard};
 
 use bytes::Bytes;
 use kvd_core::command::data::wait_queue::{Interest, Queue};
 use kvd_core::keyspace::Db;
+use kvd_core::lock::Locked as _;
 use tokio::sync::Notify;
 
 /// A waiter's entry in a queue.
@@ -83,17 +84,17 @@ impl AwaitedKeys {
     /// Returns the time of registration, for [`Self::enqueue`].
     pub(crate) fn register(&self, keys: &[(Db, Bytes)]) -> u64 {
         for (db, key) in keys {
-            let mut table = self.lock();
+            let mut table = self.table.locked();
             let by_key = table.keys.entry(*db).or_default();
             by_key.entry(key.clone()).or_default().registrations += 1;
             self.any.store(true, SeqCst);
         }
-        self.lock().clock
+        self.table.locked().clock
     }
 
     pub(crate) fn unregister(&self, keys: &[(Db, Bytes)]) {
         for (db, key) in keys {
-            let mut table = self.lock();
+            let mut table = self.table.locked();
             let state = table.key(*db, key).expect("the key is registered");
             state.registrations -= 1;
             if state.registrations == 0 {
@@ -107,7 +108,7 @@ impl AwaitedKeys {
     /// Adds a waiter to its queues, and signals those whose keys have changed since it registered.
     pub(crate) fn enqueue(&self, ticket: u64, queues: impl Iterator<Item = Queue>, since: u64) {
         for (position, queue) in queues.enumerate() {
-            let mut table = self.lock();
+            let mut table = self.table.locked();
             let state = table
                 .key(queue.db, &queue.key)
                 .expect("the key is registered");
@@ -122,7 +123,7 @@ impl AwaitedKeys {
 
     pub(crate) fn dequeue(&self, ticket: u64, queues: impl Iterator<Item = Queue>) {
         for queue in queues {
-            let mut table = self.lock();
+            let mut table = self.table.locked();
             if let Some(state) = table.key(queue.db, &queue.key)
                 && let Some(waiters) = state.queues.get_mut(&queue.interest)
                 && waiters.remove(&ticket).is_some()
@@ -135,7 +136,7 @@ impl AwaitedKeys {
 
     /// Signals keys that may have changed. Returns whether any of them has a waiter.
     pub(crate) fn signal(&self, keys: impl IntoIterator<Item = (Db, impl AsRef<[u8]>)>) -> bool {
-        let (table, mut found) = (&mut *self.lock(), false);
+        let (table, mut found) = (&mut *self.table.locked(), false);
         table.clock += 1;
         for (db, key) in keys {
             let (by_key, key) = (table.keys.get_mut(&db), key.as_ref());
@@ -150,7 +151,7 @@ impl AwaitedKeys {
     }
 
     pub(crate) fn signal_all(&self) {
-        let table = &mut *self.lock();
+        let table = &mut *self.table.locked();
         table.clock += 1;
         for (db, by_key) in &mut table.keys {
             for (key, state) in by_key {
@@ -164,7 +165,7 @@ impl AwaitedKeys {
     pub(crate) fn signal_queues(&self, queues: impl Iterator<Item = Queue>, limit: u64) -> bool {
         let mut found = false;
         for queue in queues {
-            let mut table = self.lock();
+            let mut table = self.table.locked();
             let waiters = table.waiters(&queue);
             if waiters.is_some_and(|waiters| waiters.range(..limit).next().is_some()) {
                 table.signalled.insert(queue);
@@ -179,17 +180,13 @@ impl AwaitedKeys {
 
     /// The oldest waiter of a queue that has a higher ticket than `after`.
     pub(crate) fn next_in(&self, queue: &Queue, after: u64) -> Option<Queued> {
-        let mut table = self.lock();
+        let mut table = self.table.locked();
         let (&ticket, &position) = table.waiters(queue)?.range(after + 1..).next()?;
         Some(Queued { ticket, position })
     }
 
     pub(crate) fn take_signalled(&self) -> BTreeSet<Queue> {
-        std::mem::take(&mut self.lock().signalled)
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Table> {
-        self.table.lock().expect("no panic while held")
+        std::mem::take(&mut self.table.locked().signalled)
     }
 }
 

@@ -3,11 +3,12 @@
 use std::collections::VecDeque;
 use std::sync::atomic::Ordering::{Relaxed, SeqCst};
 use std::sync::atomic::{AtomicBool, AtomicUsize};
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::task::AtomicWaker;
+use kvd_core::lock::Locked as _;
 use kvd_core::pubsub::Message;
 use tokio::time::Instant;
 
@@ -155,7 +156,7 @@ impl Inbox {
 
     /// The number and the total size of the pending messages.
     pub(crate) fn backlog(&self) -> (usize, usize) {
-        let waiting = self.lock();
+        let waiting = self.waiting.locked();
         let first = waiting.pushes.front().map_or(0, Push::bytes);
         (waiting.pushes.len(), first + waiting.bytes)
     }
@@ -172,7 +173,7 @@ impl Inbox {
 
     /// The same, under the limit for subscribers if there is one.
     pub(super) fn put_within(&self, push: Push, limit: Option<&OutputLimit>) {
-        let mut waiting = self.lock();
+        let mut waiting = self.waiting.locked();
         if waiting.overflown {
             return;
         }
@@ -207,7 +208,7 @@ impl Inbox {
 
     /// Whether messages were dropped, so that the client must be closed.
     pub(crate) fn has_overflown(&self) -> bool {
-        self.any() && self.lock().overflown
+        self.any() && self.waiting.locked().overflown
     }
 
     /// Wakes the connection as a message would.
@@ -217,12 +218,12 @@ impl Inbox {
     }
 
     pub(crate) fn set_key_filter(&self, filter: Option<KeyFilter>) {
-        *self.key_filter.lock().expect("no panic while held") = filter;
+        *self.key_filter.locked() = filter;
     }
 
     /// Removes the keys whose names the client may not learn.
     pub(super) fn filter_keys(&self, keys: &mut Vec<Bytes>) {
-        if let Some(allows) = &*self.key_filter.lock().expect("no panic while held") {
+        if let Some(allows) = &*self.key_filter.locked() {
             keys.retain(|key| allows(key));
         }
     }
@@ -235,17 +236,13 @@ impl Inbox {
     pub fn take(&self) -> Result<VecDeque<Push>, Overflow> {
         // Cleared first, so that a concurrent `put` sets it again.
         self.any.store(false, SeqCst);
-        let mut waiting = self.lock();
+        let mut waiting = self.waiting.locked();
         if waiting.overflown {
             return Err(Overflow);
         }
         waiting.bytes = 0;
         waiting.bytes_max = 0;
         Ok(std::mem::take(&mut waiting.pushes))
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Waiting> {
-        self.waiting.lock().expect("no panic while held")
     }
 }
 

@@ -3,10 +3,11 @@
 use std::collections::BTreeMap;
 use std::sync::atomic::AtomicU16;
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
 use kvd_core::keyspace::Db;
+use kvd_core::lock::Locked as _;
 use kvd_core::pubsub::{Family, Message};
 use kvd_core::resp::glob;
 
@@ -38,7 +39,7 @@ struct Subscriptions {
 impl Topics {
     /// Adds a subscription.
     pub fn subscribe(&self, family: Family, name: Bytes, client: u64, inbox: Arc<Inbox>) {
-        let mut subscriptions = self.lock();
+        let mut subscriptions = self.subscriptions.locked();
         let names = &mut subscriptions.names[family as usize];
         names.entry(name).or_default().insert(client, inbox);
         if family == Family::Pattern {
@@ -48,7 +49,7 @@ impl Topics {
 
     /// Removes a subscription. None of its messages reach the inbox after this returns.
     pub fn unsubscribe(&self, family: Family, name: &Bytes, client: u64) {
-        let mut subscriptions = self.lock();
+        let mut subscriptions = self.subscriptions.locked();
         let names = &mut subscriptions.names[family as usize];
         if let Some(subscribers) = names.get_mut(name) {
             subscribers.remove(&client);
@@ -85,16 +86,16 @@ impl Topics {
 
     /// When a subscriber counts as too slow.
     pub(crate) fn output_limit(&self) -> OutputLimit {
-        *self.limit.lock().expect("no panic while held")
+        *self.limit.locked()
     }
 
     pub(crate) fn set_output_limit(&self, limit: OutputLimit) {
-        *self.limit.lock().expect("no panic while held") = limit;
+        *self.limit.locked() = limit;
     }
 
     /// Wakes the subscribers of shard channels, whose slots may have moved.
     pub(crate) fn interrupt_shard_subscribers(&self) {
-        let subscriptions = self.lock();
+        let subscriptions = self.subscriptions.locked();
         let subscribers = subscriptions.names[Family::Shard as usize].values();
         subscribers
             .flatten()
@@ -118,7 +119,7 @@ impl Topics {
         };
         let fits = |pattern: &&Bytes| glob::matches(pattern, &message.channel, false);
         let patterns: Vec<&Bytes> = patterns.iter().filter(fits).collect();
-        let subscriptions = self.lock();
+        let subscriptions = self.subscriptions.locked();
         let family = match message.shard {
             true => Family::Shard,
             false => Family::Channel,
@@ -143,7 +144,7 @@ impl Topics {
     }
 
     fn patterns(&self) -> Arc<[Bytes]> {
-        let subscriptions = &mut *self.lock();
+        let subscriptions = &mut *self.subscriptions.locked();
         let patterns = &subscriptions.names[Family::Pattern as usize];
         let known = &mut subscriptions.patterns;
         known
@@ -181,7 +182,7 @@ impl Topics {
     /// The subscribed names in order, optionally filtered by `pattern`.
     pub fn names(&self, family: Family, pattern: Option<&[u8]>) -> Vec<Bytes> {
         let mut names: Vec<Bytes> = {
-            let subscriptions = self.lock();
+            let subscriptions = self.subscriptions.locked();
             let names = subscriptions.names[family as usize].keys();
             names.cloned().collect()
         };
@@ -193,18 +194,14 @@ impl Topics {
 
     /// The number of subscribed names.
     pub fn count(&self, family: Family) -> usize {
-        self.lock().names[family as usize].len()
+        self.subscriptions.locked().names[family as usize].len()
     }
 
     /// The number of subscribers of a name.
     pub fn subscribers(&self, family: Family, name: &[u8]) -> usize {
-        self.lock().names[family as usize]
+        self.subscriptions.locked().names[family as usize]
             .get(name)
             .map_or(0, BTreeMap::len)
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Subscriptions> {
-        self.subscriptions.lock().expect("no panic while held")
     }
 }
 

@@ -13,6 +13,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::SeqCst};
 use std::sync::{Arc, Mutex, MutexGuard, Weak};
 
 use bytes::Bytes;
+use kvd_core::lock::Locked as _;
 
 use super::inbox::{Inbox, Push};
 
@@ -207,7 +208,7 @@ impl Tracking {
     }
 
     fn lock(&self) -> MutexGuard<'_, Table> {
-        self.table.lock().expect("no panic while held")
+        self.table.locked()
     }
 }
 

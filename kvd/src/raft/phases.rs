@@ -16,6 +16,7 @@
 use std::collections::VecDeque;
 use std::sync::Mutex;
 
+use kvd_core::lock::Locked as _;
 use tokio::time::Instant;
 
 use crate::metrics::timing::{Timing, percentile};
@@ -45,7 +46,7 @@ pub struct Phases {
 impl Phases {
     /// Records that entries up to `last` were appended.
     pub fn appended(&self, last: u64) {
-        let mut waiting = self.waiting.lock().expect("no panic while held");
+        let mut waiting = self.waiting.locked();
         // Truncated entries are never committed.
         while waiting.back().is_some_and(|(index, _)| *index >= last) {
             waiting.pop_back();
@@ -59,7 +60,7 @@ impl Phases {
     /// Entries up to `last` are committed, and on this node's disk.
     pub fn committed(&self, last: u64) {
         let now = Instant::now();
-        let mut waiting = self.waiting.lock().expect("no panic while held");
+        let mut waiting = self.waiting.locked();
         while let Some((index, since)) = waiting.front().copied()
             && index <= last
         {

@@ -5,11 +5,12 @@
 //! therefore tell, without the Raft task, whether this node may have helped elect a later leader,
 //! and which index a read must wait for.
 
+use std::sync::Mutex;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::SeqCst;
-use std::sync::{Mutex, MutexGuard};
 use std::time::Duration;
 
+use kvd_core::lock::Locked as _;
 use kvd_core::planted;
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -41,7 +42,7 @@ pub(crate) struct DiskWait<'a>(&'a Standing, Instant);
 
 impl Drop for DiskWait<'_> {
     fn drop(&mut self) {
-        let (mut restraint, now) = (self.0.restraint(), Instant::now());
+        let (mut restraint, now) = (self.0.restraint.locked(), Instant::now());
         let until = now + (2 * (now - self.1)).min(RESTRAINT_MAX);
         restraint.disk_waits -= 1;
         restraint.until = restraint.until.max(Some(until));
@@ -74,7 +75,7 @@ impl Standing {
 
     /// Records that entries up to `id` are committed.
     pub fn note_committed(&self, id: LogId) {
-        let mut committed = self.committed.lock().expect("no panic while held");
+        let mut committed = self.committed.locked();
         *committed = (*committed).max(Some(id));
     }
 
@@ -90,34 +91,30 @@ impl Standing {
 
     /// The last committed entry, if it is of `term`. It then covers all commits of earlier leaders.
     pub fn committed_in(&self, term: u64) -> Option<LogId> {
-        let committed = *self.committed.lock().expect("no panic while held");
+        let committed = *self.committed.locked();
         committed.filter(|id| id.leader_id.term == term)
-    }
-
-    fn restraint(&self) -> MutexGuard<'_, Restraint> {
-        self.restraint.lock().expect("no panic while held")
     }
 
     /// Records that Raft handles no message until the disk has answered.
     pub(crate) fn wait_for_disk(&self) -> DiskWait<'_> {
-        self.restraint().disk_waits += 1;
+        self.restraint.locked().disk_waits += 1;
         DiskWait(self, Instant::now())
     }
 
     /// Whether Raft waits for the disk, or did so a moment ago. A timeout then says nothing about
     /// the leader or the running election, so the node neither asks for pre-votes nor grants them.
     pub(crate) fn is_held_by_disk(&self) -> bool {
-        let restraint = self.restraint();
+        let restraint = self.restraint.locked();
         restraint.disk_waits > 0 || restraint.until.is_some_and(|until| Instant::now() < until)
     }
 
     /// A sidelined node votes, but does not try to lead.
     pub(crate) fn set_sidelined(&self, is_sidelined: bool) {
-        self.restraint().is_sidelined = is_sidelined;
+        self.restraint.locked().is_sidelined = is_sidelined;
     }
 
     pub(crate) fn may_campaign(&self) -> bool {
-        !self.is_held_by_disk() && !self.restraint().is_sidelined
+        !self.is_held_by_disk() && !self.restraint.locked().is_sidelined
     }
 }
 

@@ -22,6 +22,7 @@ use kvd_core::command::replicated::eval::{
 use kvd_core::command::{Call, Failure, Renames, Spec};
 use kvd_core::keyspace::{Txn, View};
 use kvd_core::level::Redis;
+use kvd_core::lock::Locked as _;
 use kvd_core::resp::Reply;
 use kvd_core::{command, storage};
 use sha1::{Digest as _, Sha1};
@@ -102,7 +103,7 @@ impl Scripts {
 
     /// Limits the version that scripts see.
     pub(crate) fn report_at_most(&self, redis: Redis) {
-        *self.reported_max.lock().expect("no panic while held") = redis;
+        *self.reported_max.locked() = redis;
     }
 
     /// Executes an interpreted command on a scratch transaction, which afterwards holds exactly the
@@ -150,12 +151,7 @@ impl Scripts {
 
     /// The heap of the idle interpreters.
     pub(crate) fn heap_bytes(&self) -> usize {
-        self.idle
-            .lock()
-            .expect("no panic while held")
-            .iter()
-            .map(Interpreter::heap_bytes)
-            .sum()
+        self.idle.locked().iter().map(Interpreter::heap_bytes).sum()
     }
 
     fn execute(
@@ -173,9 +169,9 @@ impl Scripts {
             _ => Budget::new("script", self.time_limit),
         };
         let follows = data.redis();
-        let reports = follows.min(*self.reported_max.lock().expect("no panic while held"));
+        let reports = follows.min(*self.reported_max.locked());
         let dialect = Dialect { follows, reports };
-        let idle = self.idle.lock().expect("no panic while held").pop();
+        let idle = self.idle.locked().pop();
         let idle = idle.filter(|interpreter| interpreter.dialect == dialect);
         let mut interpreter = idle.unwrap_or_else(|| Interpreter::new(dialect));
         let budget = Arc::new(budget.cancelled_by(allowance.cancelled.cloned()));
@@ -192,7 +188,7 @@ impl Scripts {
             interpreter.begin(budget, call.seed);
             let result = execution.run(&mut interpreter, spec, call.args);
             let reusable = interpreter.end();
-            let mut idle = self.idle.lock().expect("no panic while held");
+            let mut idle = self.idle.locked();
             if idle.len() <= READERS_MAX {
                 idle.extend(reusable);
             }
@@ -206,7 +202,7 @@ impl Scripts {
     fn unique_time_us(&self, now_us: u64) -> u64 {
         // A longer step back is a reset of replicated time.
         const STEP_BACK_US_MAX: u64 = 10_000_000;
-        let mut last = self.last_time_us.lock().expect("no panic while held");
+        let mut last = self.last_time_us.locked();
         *last = if (now_us..now_us + STEP_BACK_US_MAX).contains(&last) {
             *last + 1
         } else {

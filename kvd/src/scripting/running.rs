@@ -2,9 +2,10 @@
 
 use std::sync::atomic::Ordering::SeqCst;
 use std::sync::atomic::{AtomicU64, AtomicUsize};
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use kvd_core::lock::Locked as _;
 use kvd_core::resp::Reply;
 
 use super::budget::Budget;
@@ -40,7 +41,8 @@ pub(super) struct Listed<'a>(&'a Running, Arc<Budget>);
 impl Drop for Listed<'_> {
     fn drop(&mut self) {
         self.0
-            .lock()
+            .scripts
+            .locked()
             .retain(|script| !Arc::ptr_eq(&script.budget, &self.1));
         self.0.count.fetch_sub(1, SeqCst);
     }
@@ -67,7 +69,7 @@ impl Running {
     pub(super) fn list(&self, budget: Arc<Budget>, fcall: Option<&[&[u8]]>) -> Listed<'_> {
         let shown = |arg: &&[u8]| Reply::bulk_from(&arg[..arg.len().min(BYTES_SHOWN)]);
         let fcall = fcall.map(|args| args.iter().take(ARGUMENTS_SHOWN).map(shown).collect());
-        self.lock().push(Script {
+        self.scripts.locked().push(Script {
             budget: budget.clone(),
             fcall,
         });
@@ -92,7 +94,8 @@ impl Running {
     /// The BUSY error, if a script has run for the threshold. With `for_write`, read-only scripts do
     /// not count.
     pub(crate) fn busy(&self, for_write: bool) -> Option<Reply> {
-        self.lock()
+        self.scripts
+            .locked()
             .iter()
             .find(|script| !for_write || script.budget.blocks_writes())
             .filter(|script| self.is_over_threshold(script.budget.elapsed()))
@@ -103,12 +106,12 @@ impl Running {
     pub(crate) fn busy_after(&self, time: Duration) -> Option<Reply> {
         let is_function = |script: &Script| script.budget.blocks_writes() && script.fcall.is_some();
         self.is_over_threshold(time)
-            .then(|| busy(self.lock().iter().any(is_function)))
+            .then(|| busy(self.scripts.locked().iter().any(is_function)))
     }
 
     /// Aborts the function, or else the script, that has run longest. `None` if no slow one is running.
     pub(crate) fn kill(&self, function: bool) -> Option<Reply> {
-        let scripts = self.lock();
+        let scripts = self.scripts.locked();
         let mut slow = scripts.iter().filter(|script| {
             let time = script.budget.elapsed();
             !script.budget.is_cancelled() && (time >= KILL_AFTER || self.is_over_threshold(time))
@@ -133,7 +136,7 @@ impl Running {
 
     /// Aborts all scripts, because the node stops.
     pub(crate) fn abort_all(&self) {
-        for script in self.lock().iter() {
+        for script in self.scripts.locked().iter() {
             script.budget.abort(Reply::error(
                 "ERR script aborted: the node is stopping; nothing was written",
             ));
@@ -153,10 +156,10 @@ impl Running {
                 ),
             ]))
         };
-        self.lock().iter().find_map(describe).unwrap_or(Reply::Null)
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Vec<Script>> {
-        self.scripts.lock().expect("no panic while held")
+        self.scripts
+            .locked()
+            .iter()
+            .find_map(describe)
+            .unwrap_or(Reply::Null)
     }
 }

@@ -5,6 +5,7 @@ use std::pin::pin;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use kvd_core::lock::Locked as _;
 use rustls::pki_types::UnixTime;
 use tokio::sync::Notify;
 use tokio::time::timeout;
@@ -108,7 +109,7 @@ impl Tls {
     }
 
     fn install_if(&self, credentials: Credentials, replaces: impl Fn(&Arc<Credentials>) -> bool) {
-        let mut current = self.current.lock().expect("no panic while held");
+        let mut current = self.current.locked();
         if replaces(&current) {
             log_loaded("reloaded", &credentials);
             *current = Arc::new(credentials);
@@ -116,7 +117,7 @@ impl Tls {
     }
 
     pub(super) fn current(&self) -> Arc<Credentials> {
-        self.current.lock().expect("no panic while held").clone()
+        self.current.locked().clone()
     }
 }
 

@@ -7,11 +7,12 @@
 //! A command that drops a resumed collection loses the earlier edits with it. The run then rolls
 //! back as a whole, and its commands must be executed separately.
 
-use std::sync::{Mutex, MutexGuard};
+use std::sync::Mutex;
 
 use super::Txn;
 use crate::keyspace::Failure;
 use crate::keyspace::collection::Edit;
+use crate::lock::Locked as _;
 
 /// The state of a run.
 pub(in crate::keyspace) struct Run {
@@ -25,11 +26,7 @@ pub(in crate::keyspace) struct Run {
 impl Run {
     /// The edit that the previous command left for `key`.
     pub(in crate::keyspace) fn resume(&self, key: &[u8]) -> Option<Edit> {
-        (*self.key == *key).then(|| self.parked().take())?
-    }
-
-    fn parked(&self) -> MutexGuard<'_, Option<Edit>> {
-        self.parked.lock().expect("no panic while held")
+        (*self.key == *key).then(|| self.parked.locked().take())?
     }
 }
 
@@ -60,7 +57,7 @@ impl Txn<'_> {
         let is_whole = loop {
             let step = step(self)?;
             let run = self.pages.run.as_ref().expect("set above");
-            if step == Step::Failed || run.is_pending && run.parked().is_none() {
+            if step == Step::Failed || run.is_pending && run.parked.locked().is_none() {
                 break false;
             }
             if step == Step::End {
@@ -92,7 +89,7 @@ impl Txn<'_> {
         }
         let changed = edit.changed;
         run.is_pending |= changed;
-        *run.parked() = Some(edit);
+        *run.parked.locked() = Some(edit);
         if changed {
             self.version.ordinal += 1;
             events.iter().for_each(|event| self.tell(event, key));

@@ -6,6 +6,7 @@
 use super::DeltaEngine;
 use super::delta::{Cut, DeltaRows};
 use super::format::{self, KeyChange, PREFIX};
+use crate::lock::Locked as _;
 use crate::storage::{Flow, Result};
 
 /// The most bytes of keys and values in one step.
@@ -34,7 +35,7 @@ impl DeltaEngine {
         let Some(view) = self.delta_view()? else {
             return Ok(());
         };
-        let mut hand = self.hand.lock().expect("no panic while held");
+        let mut hand = self.hand.locked();
         let changes_min = self.changes_min.unwrap_or(usize::MAX);
         let mut room = self.limits_in_force()?.step(changes_min);
         let (mut taken, mut next) = (Vec::new(), None);

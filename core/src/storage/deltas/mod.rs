@@ -29,6 +29,7 @@ use super::{
     Caps, Costs, Engine, EngineView, Feed, Flow, Limits, Mark, Op, Origin, Range, Read, Result,
     between,
 };
+use crate::lock::Locked as _;
 
 /// An engine with its deltas.
 pub(super) struct DeltaEngine {
@@ -72,7 +73,7 @@ impl DeltaEngine {
     }
 
     pub(super) fn set_limits(&self, limits: DeltaLimits) {
-        *self.limits.lock().expect("no panic while held") = Some(limits);
+        *self.limits.locked() = Some(limits);
     }
 
     /// Zero until the engine has been read.
@@ -85,13 +86,13 @@ impl DeltaEngine {
 
     /// Whether a large flush would become a delta. Before the limits are set, they are taken to allow it.
     pub(super) fn takes_deltas(&self) -> bool {
-        let set = *self.limits.lock().expect("no panic while held");
+        let set = *self.limits.locked();
         self.changes_min.is_some() && set.is_none_or(|limits| limits.bytes > 0)
     }
 
     fn limits_in_force(&self) -> Result<DeltaLimits> {
         let has_deltas = self.delta_view()?.is_some();
-        let set = *self.limits.lock().expect("no panic while held");
+        let set = *self.limits.locked();
         let mut limits = set.unwrap_or(DeltaLimits::CONTINUED);
         if self.changes_min.is_none() || set.is_none() && !has_deltas {
             limits.bytes = 0;

@@ -2,10 +2,11 @@
 //!
 //! Only one thread, the flusher, may call these methods.
 
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, MutexGuard};
 
 use super::Store;
+use crate::lock::Locked as _;
 use crate::storage::before_images::{self, BeforeImages};
 use crate::storage::key_filter::Filters;
 use crate::storage::runs::Run;
@@ -29,7 +30,7 @@ impl Store {
             return Ok(0);
         };
         let mut versions = Vec::with_capacity(keys);
-        let filters = self.filters();
+        let filters = self.filters.locked();
         snapshot.for_each_version(&runs, |hash, version| {
             if version.value().is_some() {
                 filters.insert(hash);
@@ -108,7 +109,7 @@ impl Store {
     #[doc(hidden)]
     pub fn tend(&self) -> Result<()> {
         self.limit_before_images();
-        let mut filters = self.filters();
+        let mut filters = self.filters.locked();
         let lookups = self.shared.absent_lookups.swap(0, Ordering::Relaxed);
         let (table, bytes_max) = {
             let writer = self.shared.writer();
@@ -140,10 +141,6 @@ impl Store {
     pub fn merge_all_deltas(&self) -> Result<()> {
         while self.deltas.merge(true)? {}
         Ok(())
-    }
-
-    fn filters(&self) -> MutexGuard<'_, Filters> {
-        self.filters.lock().expect("no panic while held")
     }
 
     fn write_under(
@@ -272,7 +269,7 @@ impl Store {
         crash_point!("engine_replace_after");
         let mut before = None;
         if replaced.is_ok() {
-            *self.filters() = Filters::default();
+            *self.filters.locked() = Filters::default();
             let mut writer = self.shared.writer();
             before = Some(writer.restart(mark.clone()));
             writer.trim(0);

@@ -24,6 +24,7 @@ use super::key_filter::Filters;
 use super::snapshot::Snapshot;
 use super::table::CacheCounts;
 use super::{Caps, DeltaCounts, DeltaLimits, Engine, Mark, Result};
+use crate::lock::Locked as _;
 
 /// An engine with its write-back table, shared by many readers.
 pub struct Store {
@@ -81,7 +82,7 @@ pub struct Counters {
 
 impl Shared {
     fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().expect("no panic while held")
+        self.state.locked()
     }
 
     fn wait<'t>(&self, state: MutexGuard<'t, State>) -> MutexGuard<'t, State> {
@@ -89,8 +90,8 @@ impl Shared {
     }
 
     fn writer(&self) -> MutexGuard<'_, Writer> {
-        let _next = self.next_writer.lock().expect("no panic while held");
-        self.writer.lock().expect("no panic while held")
+        let _next = self.next_writer.locked();
+        self.writer.locked()
     }
 
     /// Publishes the writer's snapshot and counters to readers.

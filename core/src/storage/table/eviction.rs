@@ -3,6 +3,7 @@
 use std::sync::atomic::Ordering::Relaxed;
 
 use super::{Retention, SHARDS, Table, Version};
+use crate::lock::Locked as _;
 
 /// The hand takes this many neighbouring buckets, then jumps. Emptying a table from one end would
 /// crowd the other, and lengthen its probes.
@@ -43,7 +44,7 @@ impl Table {
     fn advance_hand(&self, retention: &mut Retention) {
         retention.next_shard = (retention.next_shard + 1) % SHARDS;
         let shard = &self.shards[retention.next_shard];
-        let shard = &mut *shard.lock().expect("no panic while held");
+        let shard = &mut *shard.locked();
         shard.hand = shard.hand.wrapping_add(JUMP * STRETCH);
         let first = shard.hand % shard.newest.num_buckets();
         let mut freed = 0;

@@ -18,6 +18,8 @@ use std::sync::{Mutex, MutexGuard};
 use hashbrown::HashTable;
 use hashbrown::hash_table::Entry;
 
+use crate::lock::Locked as _;
+
 pub(super) use self::prefetch::PREFETCH_KEYS;
 pub(super) use self::retention::{Lease, Retention};
 pub use self::version::SharedValue;
@@ -124,7 +126,7 @@ impl Table {
 
     fn shard(&self, hash: u32) -> MutexGuard<'_, Shard> {
         let shard = &self.shards[(hash >> 24) as usize % SHARDS];
-        shard.lock().expect("no panic while held")
+        shard.locked()
     }
 
     /// The version of `key` in the state of batch `sequence`. Counts as a use.
@@ -314,7 +316,7 @@ impl Table {
             ..CacheCounts::default()
         };
         for shard in &self.shards {
-            let shard = shard.lock().expect("no panic while held");
+            let shard = shard.locked();
             counts.hits += shard.hits;
             counts.misses += shard.misses;
         }

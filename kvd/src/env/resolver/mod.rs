@@ -12,10 +12,11 @@ use std::collections::BTreeMap;
 use std::io;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs as _};
 use std::path::Path;
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
 use kvd_core::address;
+use kvd_core::lock::Locked as _;
 use tokio::sync::Notify;
 use tokio::time::{Instant, timeout, timeout_at};
 
@@ -66,7 +67,7 @@ impl Resolver {
         let mut known = file.saved.clone();
         known.insert(LOCALHOST.to_owned(), loopback);
         let names = known.into_iter().map(|(host, it)| (host, Name::new(it)));
-        resolver.names().extend(names);
+        resolver.0.names.locked().extend(names);
         let (this, source) = (resolver.clone(), resolver.clone());
         let save = Box::new(move || {
             file.save(source.contents());
@@ -101,7 +102,7 @@ impl Resolver {
         let mut addresses = loop {
             let answered = self.0.answered.notified();
             let deadline = {
-                let mut names = self.names();
+                let mut names = self.0.names.locked();
                 let name = names.entry(host.to_owned()).or_default();
                 name.warn_if_slow(host);
                 match name.pending().filter(|_| name.ended == ended) {
@@ -123,7 +124,7 @@ impl Resolver {
 
     /// Starts a look-up if the name needs one. Returns when the previous one ended.
     fn begin(&self, host: &str) -> Option<Instant> {
-        let mut names = self.names();
+        let mut names = self.0.names.locked();
         if names.len() >= NAMES_MAX && !names.contains_key(host) {
             let idle = names.iter().filter(|(_, name)| name.running.is_empty());
             let oldest = idle.min_by_key(|(_, name)| name.ended);
@@ -157,7 +158,7 @@ impl Resolver {
     }
 
     fn change(&self, host: &str, change: impl FnOnce(&mut Name)) {
-        if let Some(name) = self.names().get_mut(host) {
+        if let Some(name) = self.0.names.locked().get_mut(host) {
             change(name);
         }
         if let Some(saver) = self.0.saver.get() {
@@ -166,15 +167,13 @@ impl Resolver {
     }
 
     fn contents(&self) -> Contents {
-        self.names()
+        self.0
+            .names
+            .locked()
             .iter()
             .filter(|(host, name)| *host != LOCALHOST && !name.known.resolved.is_empty())
             .map(|(host, name)| (host.clone(), name.known.clone()))
             .collect()
-    }
-
-    fn names(&self) -> MutexGuard<'_, BTreeMap<String, Name>> {
-        self.0.names.lock().expect("no panic while held")
     }
 }
 

@@ -2,10 +2,11 @@
 //! outside Raft and the log, so it can be read while either is blocked.
 
 use std::collections::BTreeMap;
+use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
-use std::sync::{Mutex, MutexGuard};
 use std::time::Duration;
 
+use kvd_core::lock::Locked as _;
 use tokio::time::Instant;
 
 use super::fitness::Waits;
@@ -47,12 +48,8 @@ pub(in crate::node) struct Sidelined {
 }
 
 impl Vitals {
-    fn lock(&self) -> MutexGuard<'_, Findings> {
-        self.state.lock().expect("no panic while held")
-    }
-
     pub(in crate::node) fn hang(&self) -> Option<Hang> {
-        let state = self.hangs.load(Relaxed).then(|| self.lock())?;
+        let state = self.hangs.load(Relaxed).then(|| self.state.locked())?;
         Some(Hang {
             sidelined: state.sidelined.is_some(),
             ..state.hang.clone()?
@@ -60,47 +57,50 @@ impl Vitals {
     }
 
     pub(in crate::node) fn sidelined(&self) -> Option<Sidelined> {
-        self.hangs.load(Relaxed).then(|| self.lock().sidelined)?
+        self.hangs
+            .load(Relaxed)
+            .then(|| self.state.locked().sidelined)?
     }
 
     pub(super) fn waits(&self) -> Waits {
-        self.lock().waits
+        self.state.locked().waits
     }
 
     pub(in crate::node) fn observe(&self, hang: Option<Hang>, waits: Waits) {
-        let mut state = self.lock();
+        let mut state = self.state.locked();
         self.hangs.store(hang.is_some(), Relaxed);
         state.hang = hang;
         state.waits = waits;
     }
 
     pub(super) fn set_sidelined(&self, sidelined: Option<Sidelined>) {
-        self.lock().sidelined = sidelined;
+        self.state.locked().sidelined = sidelined;
     }
 
     /// Records that this member hands leadership over because of its disk.
     pub(in crate::node) fn begin_probation(&self) {
-        let probation = &mut self.lock().probation;
+        let probation = &mut self.state.locked().probation;
         let last = probation.filter(|(began, _)| began.elapsed() < PROBATION_MEMORY);
         let time = last.map_or(PROBATION_MIN, |(_, time)| (4 * time).min(PROBATION_MAX));
         *probation = Some((Instant::now(), time));
     }
 
     pub(super) fn is_on_probation(&self) -> bool {
-        self.lock()
+        self.state
+            .locked()
             .probation
             .is_some_and(|(began, time)| began.elapsed() < time)
     }
 
     /// Takes another member's report that its disk hangs, or no longer does.
     pub(in crate::node) fn record(&self, member: NodeId, hang: Option<Hang>) {
-        let reports = &mut self.lock().reports;
+        let reports = &mut self.state.locked().reports;
         reports.retain(|id, (_, at)| *id != member && at.elapsed() < REPORT_TIME);
         reports.extend(hang.map(|hang| (member, (hang, Instant::now()))));
     }
 
     pub(in crate::node) fn hang_of(&self, member: NodeId) -> Option<Hang> {
-        let state = self.lock();
+        let state = self.state.locked();
         let (hang, at) = state.reports.get(&member)?;
         (at.elapsed() < REPORT_TIME).then(|| hang.clone())
     }

@@ -20,6 +20,7 @@ use std::time::Duration;
 
 use kvd_core::command;
 use kvd_core::command::Flags;
+use kvd_core::lock::Locked as _;
 use kvd_core::storage::{Call, Caps, Store};
 use kvd_plugin_api::space;
 use tokio::time::{Instant, sleep};
@@ -83,9 +84,9 @@ impl DiskGuard {
     }
 
     fn lock(&self) -> MutexGuard<'_, Budget> {
-        let store = self.store.lock().expect("no panic while held").upgrade();
+        let store = self.store.locked().upgrade();
         let unflushed = store.map_or(0, |store| store.waiting().bytes);
-        let mut budget = self.budget.lock().expect("no panic while held");
+        let mut budget = self.budget.locked();
         budget.unflushed = unflushed as u64;
         budget
     }
@@ -224,7 +225,7 @@ impl DiskGuard {
         workers: &dyn Workers,
         on_below: impl Fn() -> F,
     ) {
-        *self.store.lock().expect("no panic while held") = Arc::downgrade(machine.store());
+        *self.store.locked() = Arc::downgrade(machine.store());
         self.set_compacting(None);
         // Calls into the engine may block for long, and must not delay the volume's measurement.
         tokio::join!(

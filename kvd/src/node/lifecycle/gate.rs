@@ -1,9 +1,10 @@
 //! Admits peers' connections and snapshots, and says who this node is.
 
 use std::io;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use kvd_core::lock::Locked as _;
 use tokio::time::Instant;
 
 use super::Lifecycle;
@@ -32,10 +33,6 @@ impl PeerGate {
             lifecycle,
             lacking: Mutex::default(),
         }
-    }
-
-    fn lacking(&self) -> MutexGuard<'_, Option<(u64, Instant)>> {
-        self.lacking.lock().expect("no panic while held")
     }
 }
 
@@ -94,7 +91,7 @@ impl transport::Gate for PeerGate {
                 ),
             );
         }
-        let lacking = *self.lacking();
+        let lacking = *self.lacking.locked();
         if let Some((bytes, since)) = lacking
             && hello.kind == ConnKind::Snapshot
             && self.lifecycle.resources.disk.free() < bytes
@@ -211,7 +208,7 @@ impl SnapshotSink for PeerGate {
         };
         let (free, needed) = (core.disk.free(), bytes.saturating_mul(copies));
         if free < needed {
-            *self.lacking() = Some((needed, Instant::now()));
+            *self.lacking.locked() = Some((needed, Instant::now()));
             let message = format!("{free} bytes are free on this disk, and {needed} are needed");
             return Err(io::Error::new(io::ErrorKind::StorageFull, message));
         }

@@ -9,6 +9,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use kvd_core::crash_point;
+use kvd_core::lock::Locked as _;
 use openraft::ChangeMembers;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -27,18 +28,18 @@ pub(in crate::node) struct Moved(Mutex<BTreeMap<NodeId, (String, String)>>);
 impl Moved {
     /// Overrides the membership's address `known` with `now`.
     pub(in crate::node) fn note(&self, id: NodeId, known: &str, now: &str) {
-        let mut moved = self.0.lock().expect("no panic while held");
+        let mut moved = self.0.locked();
         moved.insert(id, (known.to_owned(), now.to_owned()));
     }
 
     /// Drops the override of a restarted member, which announces itself again if needed.
     pub(in crate::node) fn forget(&self, id: NodeId) {
-        self.0.lock().expect("no panic while held").remove(&id);
+        self.0.locked().remove(&id);
     }
 
     /// The current address of a member whose address in the membership is `known`.
     pub(in crate::node) fn of(&self, id: NodeId, known: String) -> String {
-        match self.0.lock().expect("no panic while held").get(&id) {
+        match self.0.locked().get(&id) {
             Some((then, now)) if *then == known => now.clone(),
             _ => known,
         }

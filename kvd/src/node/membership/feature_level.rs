@@ -12,6 +12,7 @@ use std::time::Duration;
 use kvd_core::keyspace::Db;
 use kvd_core::keyspace::collection::ENGINE_VALUE_BYTES;
 use kvd_core::level::{DATA_TYPES_LEVEL, DOCUMENTS_LEVEL, FEATURE_LEVEL, FIRST_LEVEL};
+use kvd_core::lock::Locked as _;
 use kvd_core::resp::Reply;
 use kvd_core::{command, storage};
 use tokio::time::{sleep, timeout};
@@ -216,11 +217,7 @@ impl Levels {
                 storable(&self.core.machine.store().engine().limits()),
             ));
         }
-        self.offers
-            .lock()
-            .expect("no panic while held")
-            .get(&id)
-            .copied()
+        self.offers.locked().get(&id).copied()
     }
 
     async fn survey(&self) {
@@ -234,6 +231,6 @@ impl Levels {
             Some((id, u16::try_from(peer.feature_level).ok()?))
         });
         let answers = futures_util::future::join_all(asked).await;
-        *self.offers.lock().expect("no panic while held") = answers.into_iter().flatten().collect();
+        *self.offers.locked() = answers.into_iter().flatten().collect();
     }
 }

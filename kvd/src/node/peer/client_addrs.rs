@@ -5,9 +5,10 @@
 //! needs no feature level. A follower has always shaken hands with its leader.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard};
+use std::sync::Mutex;
 
 use futures_util::future::join_all;
+use kvd_core::lock::Locked as _;
 use tokio::time::timeout;
 
 use crate::config::{Values, reachable};
@@ -24,11 +25,7 @@ pub(in crate::node) struct PeerAddrs {
 
 impl PeerAddrs {
     pub(in crate::node) fn record(&self, peer: NodeId, addr: Option<String>) {
-        self.lock().insert(peer, addr);
-    }
-
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<NodeId, Option<String>>> {
-        self.peers.lock().expect("no panic while held")
+        self.peers.locked().insert(peer, addr);
     }
 }
 
@@ -77,7 +74,7 @@ impl ClientAddrs {
         let addr = if id == self.own_id {
             addrs.own.clone()
         } else {
-            addrs.lock().get(&id).cloned().flatten()
+            addrs.peers.locked().get(&id).cloned().flatten()
         };
         addr.map(|addr| reachable(&addr, &member.raft_addr))
     }
@@ -88,7 +85,7 @@ impl ClientAddrs {
             return;
         }
         let unmet = status.members.iter().filter(|peer| {
-            peer.id != core.id && !peer.is_down && !self.tls.lock().contains_key(&peer.id)
+            peer.id != core.id && !peer.is_down && !self.tls.peers.locked().contains_key(&peer.id)
         });
         let meetings =
             join_all(unmet.map(|peer| core.peers.identify(peer.id, &peer.member.raft_addr)));

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
+use kvd_core::lock::Locked as _;
 use kvd_core::pubsub::Message;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep};
@@ -59,7 +60,7 @@ impl Publisher {
     }
 
     pub(in crate::node) fn add(&self, message: Message) {
-        let mut messages = self.messages.lock().expect("no panic while held");
+        let mut messages = self.messages.locked();
         messages.push(message);
         if messages.len() == 1 {
             self.wake.notify_one();
@@ -67,7 +68,7 @@ impl Publisher {
     }
 
     fn take(&self) -> Vec<Message> {
-        std::mem::take(&mut *self.messages.lock().expect("no panic while held"))
+        std::mem::take(&mut *self.messages.locked())
     }
 }
 

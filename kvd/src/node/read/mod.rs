@@ -21,11 +21,12 @@ pub(super) mod spool;
 
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
+use kvd_core::lock::Locked as _;
 use kvd_core::resp::Reply;
 use openraft::type_config::async_runtime::watch::WatchReceiver as _;
 use tokio::sync::{Notify, Semaphore, oneshot};
@@ -96,12 +97,8 @@ impl Barrier {
         }
     }
 
-    fn waiting(&self) -> MutexGuard<'_, Vec<Reader>> {
-        self.waiting.lock().expect("no panic while held")
-    }
-
     fn push(&self, readers: impl IntoIterator<Item = Reader>) {
-        let mut waiting = self.waiting();
+        let mut waiting = self.waiting.locked();
         if self.over.load(Ordering::Relaxed) {
             return;
         }
@@ -126,7 +123,7 @@ struct Served<'b>(&'b Barrier);
 
 impl Drop for Served<'_> {
     fn drop(&mut self) {
-        let mut waiting = self.0.waiting();
+        let mut waiting = self.0.waiting.locked();
         self.0.over.store(true, Ordering::Relaxed);
         waiting.clear();
     }
@@ -186,7 +183,7 @@ impl Barrier {
         let Some(limit) = self.core.settings.max_staleness else {
             return false;
         };
-        let fresh_at = *self.fresh_at.lock().expect("no panic while held");
+        let fresh_at = *self.fresh_at.locked();
         fresh_at.is_none_or(|at| at.elapsed() > limit)
     }
 
@@ -205,7 +202,7 @@ impl Barrier {
                 applied.await.is_ok()
             };
             if let Ok(true) = timeout_at(began + limit, fresh).await {
-                *self.fresh_at.lock().expect("no panic while held") = Some(began);
+                *self.fresh_at.locked() = Some(began);
             }
             sleep(limit / 4).await;
         }
@@ -217,11 +214,16 @@ impl Barrier {
         let hold = self.core.settings.hold;
         loop {
             self.wake.notified().await;
-            let first = self.waiting().iter().map(|reader| reader.since).min();
+            let first = self
+                .waiting
+                .locked()
+                .iter()
+                .map(|reader| reader.since)
+                .min();
             let Some(first) = first else { continue };
             let rounds = self.rounds.clone();
             let Ok(permit) = timeout_at(first + hold, rounds.acquire_owned()).await else {
-                let readers = std::mem::take(&mut *self.waiting());
+                let readers = std::mem::take(&mut *self.waiting.locked());
                 self.refuse(readers, hold);
                 continue;
             };
@@ -231,7 +233,7 @@ impl Barrier {
                 // After the timeout the rounds overlap.
                 drop(timeout(ROUND_PATIENCE, ended).await);
             }
-            let readers = std::mem::take(&mut *self.waiting());
+            let readers = std::mem::take(&mut *self.waiting.locked());
             let this = self.clone();
             env::spawn(async move {
                 let point = timeout_at(first + hold, this.round()).await;

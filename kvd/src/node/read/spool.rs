@@ -12,10 +12,11 @@ use std::path::PathBuf;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::mpsc::{self, RecvTimeoutError};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, Weak};
+use std::sync::{Arc, Mutex, OnceLock, Weak};
 use std::time::Duration;
 use std::{io, iter};
 
+use kvd_core::lock::Locked as _;
 use kvd_core::resp::OutputBuffer;
 use kvd_plugin_api::{begin_write_out, write_out_pieces};
 use tokio::sync::oneshot;
@@ -125,7 +126,8 @@ impl ReplySpool {
 
     fn check_stall(&self) -> io::Result<()> {
         if self
-            .busy_since()
+            .busy_since
+            .locked()
             .is_none_or(|since| since.elapsed() < STALL_TIME)
         {
             return Ok(());
@@ -137,18 +139,14 @@ impl ReplySpool {
         Err(io::Error::new(io::ErrorKind::TimedOut, text))
     }
 
-    fn busy_since(&self) -> MutexGuard<'_, Option<Instant>> {
-        self.busy_since.lock().expect("no panic while held")
-    }
-
     fn submit(self: &Arc<Self>, call: impl FnOnce(&Arc<Self>) + Send + 'static) {
         // A write blocks its caller, so it needs a real thread in the simulation too.
         let thread = self.writer.get_or_init(|| start(&Threads));
         let spool = self.clone();
         thread.submit(Some(Box::new(move || {
-            *spool.busy_since() = Some(Instant::now());
+            *spool.busy_since.locked() = Some(Instant::now());
             call(&spool);
-            *spool.busy_since() = None;
+            *spool.busy_since.locked() = None;
         })));
     }
 
@@ -167,7 +165,7 @@ impl ReplySpool {
     }
 
     fn allocate(self: &Arc<Self>, len: u64, crc: u32) -> io::Result<SpooledPiece> {
-        let mut current = self.current.lock().expect("no panic while held");
+        let mut current = self.current.locked();
         let (file, offset) = match current.0.upgrade() {
             Some(file) if current.1 < FILE_BYTES_MAX => (file, current.1),
             _ => (Arc::new(tempfile::tempfile_in(&self.dir)?), 0),

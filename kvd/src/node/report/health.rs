@@ -9,6 +9,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Mutex};
 
 use futures_util::future::join_all;
+use kvd_core::lock::Locked as _;
 use kvd_core::resp::Reply;
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, timeout_at};
@@ -115,7 +116,7 @@ impl Reporter {
         let Some((term, _, leader)) = self.named_leader() else {
             return;
         };
-        let mut elections = self.elections.lock().expect("no panic while held");
+        let mut elections = self.elections.locked();
         if elections.front().is_none_or(|last| last.term < term) {
             let time_ms = self.core.env.clock.wall_ms();
             elections.push_front(Election {
@@ -228,13 +229,13 @@ impl Reporter {
                 throttling: Some(throttling(&self.core.machine)),
                 log_sync_ms: self.core.fitness().sync_ms,
                 disk_hang: self.core.vitals.hang(),
-                gauges: *clients.gauges.lock().expect("no panic while held"),
+                gauges: *clients.gauges.locked(),
             },
             committed: status.committed.max(status.applied),
             matched: members
                 .filter_map(|member| Some((member.id, member.matched?)))
                 .collect(),
-            elections: self.elections.lock().expect("no panic while held").clone(),
+            elections: self.elections.locked().clone(),
             archive_progress: self.archiver.as_ref().map(|it| it.progress()),
         }
     }

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use kvd_core::command::replicated::acl::{DEFAULT_USER, PasswordHash, User, Users};
+use kvd_core::lock::Locked as _;
 use kvd_core::shards::wire::Wire as _;
 use kvd_core::shards::{Shard, libraries_digest};
 use sha2::{Digest as _, Sha256};
@@ -28,7 +29,7 @@ impl ShardNode {
             self.access.requirepass_digest(),
         );
         let basis = (users.version, requirepass);
-        let mut cache = self.digests.lock().expect("no panic while held");
+        let mut cache = self.digests.locked();
         let known = cache.users.take().filter(|(known, _)| *known == basis);
         let digests = known.map_or_else(|| of_users(&users, basis.1.as_deref()), |it| it.1);
         cache.users = Some((basis, digests));
@@ -39,7 +40,7 @@ impl ShardNode {
     }
 
     pub(super) fn note_libraries(&self, digest: u128) {
-        self.digests.lock().expect("no panic while held").libraries = Some(digest);
+        self.digests.locked().libraries = Some(digest);
     }
 
     pub(super) async fn read_libraries(&self) {

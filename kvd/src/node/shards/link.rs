@@ -11,6 +11,7 @@ use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 use kvd_core::command::session::shard::Request as Command;
 use kvd_core::level::HISTORY_LEVEL;
+use kvd_core::lock::Locked as _;
 use kvd_core::resp::Reply;
 use kvd_core::shards::wire::{Appended, Wire};
 use kvd_core::shards::{Definitions, Holdings, Map, Member, Shard, ShardId, Step, Stock};
@@ -295,10 +296,7 @@ impl ShardNode {
             self.routing().note_address(member.id, is_shard);
             if answer.is_in_place_of(member) {
                 let stranger = (member.raft_addr.clone(), answer.report.cluster);
-                strangers
-                    .lock()
-                    .expect("no panic while held")
-                    .push(stranger);
+                strangers.locked().push(stranger);
             }
             if is_shard {
                 return Ok(answer);
@@ -341,7 +339,7 @@ impl ShardNode {
         self.routing().record(shard, report, fence, digests);
         // While the shard has a member left, that member deals with one on an empty disk.
         if !best.as_ref().is_ok_and(|answer| answer.place.is_some()) {
-            let strangers = std::mem::take(&mut *strangers.lock().expect("no panic while held"));
+            let strangers = std::mem::take(&mut *strangers.locked());
             for (addr, cluster) in strangers {
                 Box::pin(self.displace(shard, &addr, cluster)).await;
             }

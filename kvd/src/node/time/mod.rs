@@ -4,11 +4,12 @@ mod leader;
 pub(super) mod ticks;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
+use kvd_core::lock::Locked as _;
 use openraft::type_config::async_runtime::watch::WatchReceiver as _;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
@@ -53,13 +54,9 @@ impl Timekeeper {
         }
     }
 
-    fn clock(&self) -> MutexGuard<'_, Option<TermClock>> {
-        self.clock.lock().expect("no panic while held")
-    }
-
     /// Makes the clock start again from the applied state.
     pub(super) fn forget(&self) {
-        *self.clock() = None;
+        *self.clock.locked() = None;
     }
 
     /// The leader's time in `term`. At the start of a term and after a jump of the wall clock this
@@ -88,7 +85,7 @@ impl Timekeeper {
     }
 
     fn running_time(&self, term: u64) -> Option<u64> {
-        let clock = self.clock();
+        let clock = self.clock.locked();
         let time = &clock.as_ref().filter(|clock| clock.term == term)?.time;
         let (now, wall_ms) = (Instant::now(), self.core.env.clock.wall_ms());
         let ms = (!time.wall_jumped(now, wall_ms)).then(|| time.now(now))?;
@@ -113,7 +110,7 @@ impl Timekeeper {
         };
         let (last, poll) = tokio::join!(caught_up, self.poll_clocks());
         let last = last.filter(|last| last.term == term)?;
-        let mut slot = self.clock();
+        let mut slot = self.clock.locked();
         let now = Instant::now();
         let (wall_ms, majority) = (poll.clock_of(self.core.id, now)?, poll.majority(now)?);
         slot.take_if(|clock| reset || clock.term != term);

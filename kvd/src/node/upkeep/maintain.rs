@@ -5,6 +5,7 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use kvd_core::lock::Locked as _;
 use openraft::type_config::async_runtime::watch::WatchReceiver as _;
 use tokio::time::{Instant, Interval, MissedTickBehavior, interval, sleep, timeout};
 
@@ -143,7 +144,7 @@ impl Maintenance {
             let bytes_max = match (disk.is_low(), log_waits) {
                 (true, _) => log_bytes_max.min(disk.floor / 8),
                 (false, true) => {
-                    let budgets = *self.budgets.lock().expect("no panic while held");
+                    let budgets = *self.budgets.locked();
                     default_log_bytes_max(budgets.recovery_target)
                 }
                 (false, false) => log_bytes_max,

@@ -7,10 +7,11 @@
 //! A member asks before its checkpoint is due, and the flusher knows nothing of turns. So waiting for
 //! one never breaks a limit.
 
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use kvd_core::lock::Locked as _;
 use kvd_core::resp::Reply;
 use openraft::type_config::async_runtime::watch::WatchReceiver as _;
 use tokio::time::{Instant, sleep, timeout};
@@ -115,18 +116,14 @@ impl Turns {
 }
 
 impl Tickets {
-    fn lock(&self) -> MutexGuard<'_, Vec<(Chore, i64)>> {
-        self.0.lock().expect("no panic while held")
-    }
-
     fn ticket(&self, chore: Chore) -> i64 {
-        let tickets = self.lock();
+        let tickets = self.0.locked();
         let own = tickets.iter().filter(|(of, _)| *of == chore);
         own.map(|(_, ticket)| *ticket).min().unwrap_or(IDLE)
     }
 
     fn hold(&self, chore: Chore, ticket: i64) -> Turn<'_> {
-        self.lock().push((chore, ticket));
+        self.0.locked().push((chore, ticket));
         Turn {
             tickets: self,
             chore,
@@ -170,7 +167,7 @@ impl Tickets {
 
 impl Drop for Turn<'_> {
     fn drop(&mut self) {
-        let (mut tickets, own) = (self.tickets.lock(), (self.chore, self.ticket));
+        let (mut tickets, own) = (self.tickets.0.locked(), (self.chore, self.ticket));
         if let Some(at) = tickets.iter().position(|held| *held == own) {
             tickets.swap_remove(at);
         }

@@ -8,6 +8,7 @@ use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard, Weak};
 use std::time::Duration;
 
+use kvd_core::lock::Locked as _;
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::{Instant, sleep};
 
@@ -24,7 +25,7 @@ pub(super) struct Appended(Mutex<Vec<Job>>);
 impl Appended {
     /// Empty after the deadline.
     pub(super) fn take(&self) -> Vec<Job> {
-        std::mem::take(&mut self.0.lock().expect("no panic while held"))
+        std::mem::take(&mut self.0.locked())
     }
 }
 
@@ -37,14 +38,14 @@ impl Parked {
     /// Parks `jobs` until `wait` ends, and returns whether they are back. If one is overdue
     /// meanwhile, all are refused.
     pub(super) async fn during(&self, jobs: &mut Vec<Job>, wait: impl Future<Output = ()>) -> bool {
-        *self.lock() = Some(std::mem::take(jobs));
+        *self.0.locked() = Some(std::mem::take(jobs));
         wait.await;
-        *jobs = self.lock().take().unwrap_or_default();
+        *jobs = self.0.locked().take().unwrap_or_default();
         !jobs.is_empty()
     }
 
     fn expire(&self, is_overdue: impl Fn(&Job) -> bool) {
-        if let Some(jobs) = &mut *self.lock()
+        if let Some(jobs) = &mut *self.0.locked()
             && jobs.iter().any(is_overdue)
         {
             refuse(std::mem::take(jobs));
@@ -53,11 +54,7 @@ impl Parked {
 
     /// The wait ends before a script counts as slow, so a longer one is a stalled sync.
     fn is_waiting(&self) -> bool {
-        self.lock().is_some()
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Option<Vec<Job>>> {
-        self.0.lock().expect("no panic while held")
+        self.0.locked().is_some()
     }
 }
 
@@ -106,7 +103,7 @@ impl InFlight {
     }
 
     fn unfinished(&self) -> MutexGuard<'_, VecDeque<Entry>> {
-        let mut entries = self.0.lock().expect("no panic while held");
+        let mut entries = self.0.locked();
         entries.retain(|entry| entry.jobs.strong_count() > 0);
         entries
     }

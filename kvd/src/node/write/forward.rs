@@ -3,10 +3,11 @@
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use kvd_core::level::CHECKED_FORWARD_LEVEL;
+use kvd_core::lock::Locked as _;
 use kvd_core::planted;
 use kvd_core::resp::Reply;
 use tokio::sync::{OwnedSemaphorePermit, oneshot};
@@ -57,7 +58,7 @@ impl Origins {
 
     /// Completes a forwarded batch that this node has applied from its own log.
     pub(in crate::node) fn applied(&self, sequence: u64, index: u64, replies: &[Reply]) {
-        let waiter = self.waiting().remove(&sequence);
+        let waiter = self.waiting.locked().remove(&sequence);
         if let Some(waiter) = waiter {
             drop(waiter.send(Written {
                 replies: replies.to_vec(),
@@ -70,12 +71,8 @@ impl Origins {
     fn register(&self) -> (u64, oneshot::Receiver<Written>) {
         let sequence = self.sequence.fetch_add(1, Ordering::Relaxed);
         let (sender, receiver) = oneshot::channel();
-        self.waiting().insert(sequence, sender);
+        self.waiting.locked().insert(sequence, sender);
         (sequence, receiver)
-    }
-
-    fn waiting(&self) -> MutexGuard<'_, HashMap<u64, oneshot::Sender<Written>>> {
-        self.waiting.lock().expect("no panic while held")
     }
 }
 
@@ -230,7 +227,7 @@ impl Proposer {
     }
 
     fn settle(self: &Arc<Self>, sent: &Sent, mut job: Job, outcome: Outcome) {
-        self.origins.waiting().remove(&job.group.sequence);
+        self.origins.waiting.locked().remove(&job.group.sequence);
         match outcome {
             Outcome::Refused => {
                 // The time that its script ran on the leader was no wait for a leader.

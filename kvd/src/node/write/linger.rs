@@ -5,10 +5,11 @@
 //! than were recently active, the proposer waits for the rest. If they do not arrive, it backs off
 //! for an exponentially growing number of entries.
 
+use std::sync::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Mutex, MutexGuard};
 use std::time::Duration;
 
+use kvd_core::lock::Locked as _;
 use tokio::sync::Notify;
 use tokio::time::{Instant, timeout_at};
 
@@ -53,7 +54,10 @@ impl Linger {
     /// Lingers if few batches are `waiting` compared with those `unanswered` in earlier entries.
     pub(in crate::node) async fn wait(&self, waiting: impl Fn() -> usize, unanswered: usize) {
         let now = Instant::now();
-        let Some((enough, patience)) = self.load_estimate().wanted(waiting(), unanswered, now)
+        let Some((enough, patience)) =
+            self.load_estimate
+                .locked()
+                .wanted(waiting(), unanswered, now)
         else {
             return;
         };
@@ -66,11 +70,7 @@ impl Linger {
         };
         let came = timeout_at(now + patience, all).await.is_ok();
         self.enough.store(usize::MAX, Ordering::SeqCst);
-        self.load_estimate().waited(came, Instant::now());
-    }
-
-    fn load_estimate(&self) -> MutexGuard<'_, LoadEstimate> {
-        self.load_estimate.lock().expect("no panic while held")
+        self.load_estimate.locked().waited(came, Instant::now());
     }
 }
 

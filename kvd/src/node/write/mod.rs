@@ -26,6 +26,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use kvd_core::command::data::search::{self, INDEXED_BYTES_MAX};
+use kvd_core::lock::Locked as _;
 use kvd_core::resp::Reply;
 use kvd_core::{command, planted};
 use openraft::errors::ClientWriteError;
@@ -236,7 +237,7 @@ impl Proposer {
 
     fn push(&self, job: Job) {
         let waiting = {
-            let mut queue = self.queue.lock().expect("no panic while held");
+            let mut queue = self.queue.locked();
             drop_given_up(&mut queue);
             queue.push_back(job);
             queue.len()
@@ -247,13 +248,13 @@ impl Proposer {
 
     /// Waits briefly for expected batches.
     async fn linger(&self) {
-        let waiting = || self.queue.lock().expect("no panic while held").len();
+        let waiting = || self.queue.locked().len();
         let unanswered = self.unanswered.load(Ordering::Relaxed);
         self.lingering.wait(waiting, unanswered).await;
     }
 
     fn push_back_to_front(&self, jobs: Vec<Job>) {
-        let mut queue = self.queue.lock().expect("no panic while held");
+        let mut queue = self.queue.locked();
         for job in jobs.into_iter().rev() {
             queue.push_front(job);
         }
@@ -261,7 +262,7 @@ impl Proposer {
 
     /// Takes the batches that fit into one entry.
     fn take(&self) -> Vec<Job> {
-        let mut queue = self.queue.lock().expect("no panic while held");
+        let mut queue = self.queue.locked();
         let (mut commands, mut bytes, mut taken) = (0, 0, Vec::new());
         let (has_indexes, mut indexed) = (self.core.machine.has_indexes(), 0);
         while let Some(job) = {
@@ -285,12 +286,12 @@ impl Proposer {
     }
 
     fn is_empty(&self) -> bool {
-        self.queue.lock().expect("no panic while held").is_empty()
+        self.queue.locked().is_empty()
     }
 
     /// Removes and finishes the queued batches for which `outcome` has one.
     fn finish_queued(&self, mut outcome: impl FnMut(&mut Job) -> Option<Outcome>) {
-        let mut queue = self.queue.lock().expect("no panic while held");
+        let mut queue = self.queue.locked();
         for mut job in std::mem::take(&mut *queue) {
             match outcome(&mut job) {
                 Some(outcome) => job.finish(outcome),
@@ -358,7 +359,7 @@ impl Proposer {
                 self.wake.notified().await;
                 continue;
             }
-            let again_at = self.again_at.lock().expect("no panic while held").take();
+            let again_at = self.again_at.locked().take();
             if let Some(at) = again_at {
                 // An immediate retry would be refused again.
                 tokio::select! {
@@ -572,7 +573,7 @@ impl Proposer {
         if job.shares_response {
             return job.finish(Outcome::SendAlone);
         }
-        let mut queue = self.queue.lock().expect("no panic while held");
+        let mut queue = self.queue.locked();
         let older = queue.iter().take_while(|other| other.since <= job.since);
         let place = older.count();
         queue.insert(place, job);
@@ -592,7 +593,7 @@ impl Proposer {
         let (held, expired): (Vec<_>, Vec<_>) =
             own.into_iter().partition(|job| job.hold_until > now);
         refuse(expired);
-        *self.again_at.lock().expect("no panic while held") = Some(now + RETRY_AFTER);
+        *self.again_at.locked() = Some(now + RETRY_AFTER);
         self.push_back_to_front(held);
         self.wake.notify_one();
     }

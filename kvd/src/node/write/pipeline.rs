@@ -3,9 +3,10 @@
 //! They may even start before it is committed. Their entry is appended only once the previous one
 //! has been committed at the index that it was prepared for; otherwise they run again.
 
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
+use kvd_core::lock::Locked as _;
 use tokio::time::Instant;
 
 use crate::env::Watched as _;
@@ -59,7 +60,7 @@ pub(super) struct Pipeline(Mutex<Option<Arc<Tip>>>);
 impl Pipeline {
     /// Records an entry that is being appended.
     pub(super) fn advance(&self, term: u64, index: u64, time_per_command: Duration) -> Arc<Tip> {
-        let mut last = self.tip();
+        let mut last = self.0.locked();
         let earlier = last.as_ref().and_then(|last| last.commit_time.get());
         let tip = Tip {
             term,
@@ -74,27 +75,23 @@ impl Pipeline {
 
     /// Makes the next scripts wait until the whole log is applied.
     pub(super) fn reset(&self) {
-        *self.tip() = None;
-    }
-
-    fn tip(&self) -> MutexGuard<'_, Option<Arc<Tip>>> {
-        self.0.lock().expect("no panic while held")
+        *self.0.locked() = None;
     }
 }
 
 impl Proposer {
     /// The entries to run the queued scripts on, if the last one is committed.
     pub(super) fn committed_predecessors(&self, term: u64) -> Option<Predecessors> {
-        let tip = self.pipeline.tip().clone()?;
+        let tip = self.pipeline.0.locked().clone()?;
         self.predecessors(term, tip)
             .filter(|predecessors| self.obstacle(predecessors).is_none())
     }
 
     /// The same while the last one is not committed, if the queued scripts should start already.
     pub(super) fn uncommitted_predecessors(&self, term: u64) -> Option<Predecessors> {
-        let tip = self.pipeline.tip().clone()?;
+        let tip = self.pipeline.0.locked().clone()?;
         let should_start = self.uncommitted.available_permits() == 0 && {
-            let queue = self.queue.lock().expect("no panic while held");
+            let queue = self.queue.locked();
             let groups = || queue.iter().map(|job| &job.group);
             tip.is_worth_overlapping(groups().map(|group| group.len()).sum())
                 && has_scripts(groups())

@@ -4,6 +4,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use kvd_core::lock::Locked as _;
 use kvd_core::resp::Reply;
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -92,9 +93,9 @@ impl ApplyTiming {
     /// `apply` also returns the time that its entries took before their append.
     pub(super) fn measure<T>(&self, apply: impl FnOnce() -> (T, Duration)) -> T {
         let began = Instant::now();
-        self.0.lock().expect("no panic while held").running_since = Some(began);
+        self.0.locked().running_since = Some(began);
         let (result, rehearsed) = apply();
-        let (took, mut timing) = (began.elapsed(), self.0.lock().expect("no panic while held"));
+        let (took, mut timing) = (began.elapsed(), self.0.locked());
         timing.running_since = None;
         let took = took + rehearsed.min(REHEARSAL_FACTOR * took);
         if took >= LONG_APPLY {
@@ -105,7 +106,7 @@ impl ApplyTiming {
 
     /// An apply that exceeds `limit` counts as stalled.
     pub(super) fn is_long(&self, limit: Duration) -> bool {
-        let timing = self.0.lock().expect("no panic while held");
+        let timing = self.0.locked();
         let is_long = |since: Instant| (LONG_APPLY..limit).contains(&since.elapsed());
         timing.running_since.is_some_and(is_long)
             || timing.flushed_by.is_some_and(|by| Instant::now() < by)
@@ -115,7 +116,7 @@ impl ApplyTiming {
 impl WorkerState {
     /// Raises the durable position. It never falls, as the log may be purged up to it.
     pub(super) fn set_durable(&self, position: Position) {
-        let mut durable = self.durable.lock().expect("no panic while held");
+        let mut durable = self.durable.locked();
         let stands = durable.as_ref().and_then(|durable| durable.log_id);
         if position.log_id >= stands {
             *durable = Some(position);
@@ -126,15 +127,14 @@ impl WorkerState {
     pub(super) fn publish(&self, executor: &Executor, installed: Option<u64>) {
         let position = executor.position();
         {
-            let mut shared = self.position.lock().expect("no panic while held");
+            let mut shared = self.position.locked();
             if shared.membership.log_id() != position.membership.log_id() {
                 shared.membership = position.membership.clone();
             }
             (shared.log_id, shared.time_ms, shared.level) =
                 (position.log_id, position.time_ms, position.level);
         }
-        *self.expiry_floor.lock().expect("no panic while held") =
-            (position.index(), executor.expiry_floor_ms());
+        *self.expiry_floor.locked() = (position.index(), executor.expiry_floor_ms());
         self.has_indexes
             .store(executor.has_indexes(), Ordering::Relaxed);
         let (before, now) = (self.progress.current(), Instant::now());

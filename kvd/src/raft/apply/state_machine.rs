@@ -9,6 +9,7 @@ use std::sync::{Arc, Mutex};
 
 use futures_util::{FutureExt as _, Stream, StreamExt as _, TryStreamExt as _};
 use kvd_core::crash_point;
+use kvd_core::lock::Locked as _;
 use kvd_core::storage::{Caps, Store};
 use openraft::storage::{EntryResponder, RaftStateMachine};
 use openraft::type_config::alias::SnapshotOf;
@@ -192,8 +193,7 @@ impl StateMachine {
 
     /// The feature level of the applied state; 0 before the first entry that carries one.
     pub(crate) fn level(&self) -> u16 {
-        let position = self.inner.shared.position.lock();
-        position.expect("no panic while held").level
+        self.inner.shared.position.locked().level
     }
 
     /// Whether a database may have a search index.
@@ -203,12 +203,7 @@ impl StateMachine {
 
     /// An applied index, and the time before which no key expires in its state.
     pub(crate) fn expiry_floor(&self) -> (u64, u64) {
-        *self
-            .inner
-            .shared
-            .expiry_floor
-            .lock()
-            .expect("no panic while held")
+        *self.inner.shared.expiry_floor.locked()
     }
 
     /// The results of this node's entries with scripts that are not applied yet.
@@ -218,22 +213,12 @@ impl StateMachine {
 
     /// The applied position.
     pub fn position(&self) -> Position {
-        self.inner
-            .shared
-            .position
-            .lock()
-            .expect("no panic while held")
-            .clone()
+        self.inner.shared.position.locked().clone()
     }
 
     /// The newest durable position.
     pub fn durable(&self) -> Option<Position> {
-        self.inner
-            .shared
-            .durable
-            .lock()
-            .expect("no panic while held")
-            .clone()
+        self.inner.shared.durable.locked().clone()
     }
 
     /// The number of snapshots installed since startup.

@@ -9,6 +9,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use kvd_core::lock::Locked as _;
 use tokio::time::Instant;
 
 use crate::raft::types::NodeId;
@@ -54,7 +55,7 @@ impl Holds {
     /// Keeps the entries after `from` for `member`, which is about to be sent a snapshot that ends
     /// there.
     pub(super) fn begin(&self, member: NodeId, from: u64) -> Hold {
-        let mut table = self.0.lock().expect("no panic while held");
+        let mut table = self.0.locked();
         table.begun += 1;
         let number = table.begun;
         let held = Held {
@@ -78,7 +79,7 @@ impl Holds {
         last: u64,
         far: u64,
     ) -> Option<u64> {
-        let mut table = self.0.lock().expect("no panic while held");
+        let mut table = self.0.locked();
         table.members.retain(|member, held| {
             // A removed member needs no entries.
             let Some(matched) = matched.get(member) else {
@@ -99,11 +100,11 @@ impl Holds {
 
     /// Drops all holds; the members will need another snapshot.
     pub(super) fn give_up(&self) {
-        self.0.lock().expect("no panic while held").members.clear();
+        self.0.locked().members.clear();
     }
 
     fn arrived(&self, member: NodeId, number: u64) {
-        let mut table = self.0.lock().expect("no panic while held");
+        let mut table = self.0.locked();
         if let Some(held) = table.members.get_mut(&member)
             && held.number == number
         {
@@ -112,7 +113,7 @@ impl Holds {
     }
 
     fn end(&self, member: NodeId, number: u64) {
-        let mut table = self.0.lock().expect("no panic while held");
+        let mut table = self.0.locked();
         if table
             .members
             .get(&member)

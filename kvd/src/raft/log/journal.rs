@@ -6,6 +6,8 @@ use std::io;
 use std::ops::ControlFlow;
 use std::sync::{Arc, Mutex};
 
+use kvd_core::lock::Locked as _;
+
 use super::record::Body;
 use crate::raft::types::{LogId, Vote};
 
@@ -123,7 +125,7 @@ pub struct MemoryDisk(Arc<Mutex<Contents>>);
 impl MemoryJournal {
     /// Opens what was flushed to `disk`.
     pub fn open(disk: MemoryDisk) -> Self {
-        let now = disk.0.lock().expect("no panic while held").clone();
+        let now = disk.0.locked().clone();
         MemoryJournal { now, disk }
     }
 }
@@ -161,7 +163,7 @@ impl Journal for MemoryJournal {
     }
 
     fn flush(&mut self, done: Flushed) -> io::Result<()> {
-        *self.disk.0.lock().expect("no panic while held") = self.now.clone();
+        *self.disk.0.locked() = self.now.clone();
         // Never call back synchronously, because the caller holds the journal's lock.
         crate::env::spawn(async move { done(Ok(())) });
         Ok(())

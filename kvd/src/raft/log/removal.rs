@@ -4,9 +4,11 @@ use std::collections::VecDeque;
 use std::fs::{self, File};
 use std::io;
 use std::path::PathBuf;
-use std::sync::{Arc, Condvar, Mutex, MutexGuard};
+use std::sync::{Arc, Condvar, Mutex};
 use std::thread::JoinHandle;
 use std::time::Duration;
+
+use kvd_core::lock::Locked as _;
 
 use crate::fs::sync_dir;
 use crate::raft::slow_delete::shrink;
@@ -44,14 +46,10 @@ pub(super) struct Remover {
 }
 
 impl Removals {
-    fn lock(&self) -> MutexGuard<'_, Table> {
-        self.0.table.lock().expect("no panic while held")
-    }
-
     /// Queues `files` for removal in this order. Files added after the remover has stopped stay
     /// until the log is reopened.
     pub(super) fn add(&self, files: Vec<PurgedFile>) {
-        let mut table = self.lock();
+        let mut table = self.0.table.locked();
         if !table.ended {
             table.files.extend(files);
             self.0.changed.notify_all();
@@ -61,13 +59,13 @@ impl Removals {
     /// Blocks until work is queued; returns nothing when no more will come.
     fn next(&self) -> Vec<PurgedFile> {
         let idle = |table: &mut Table| table.files.is_empty() && !table.ended;
-        let waited = self.0.changed.wait_while(self.lock(), idle);
+        let waited = self.0.changed.wait_while(self.0.table.locked(), idle);
         let mut table = waited.expect("no panic while held");
         table.files.drain(..).collect()
     }
 
     fn end(&self) {
-        self.lock().ended = true;
+        self.0.table.locked().ended = true;
         self.0.changed.notify_all();
     }
 
@@ -77,7 +75,7 @@ impl Removals {
         let waited = self
             .0
             .changed
-            .wait_timeout_while(self.lock(), PAUSE, goes_on);
+            .wait_timeout_while(self.0.table.locked(), PAUSE, goes_on);
         drop(waited.expect("no panic while held"));
     }
 

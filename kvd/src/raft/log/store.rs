@@ -14,6 +14,7 @@ use std::time::Duration;
 
 use futures_util::Stream;
 use kvd_core::crash_point;
+use kvd_core::lock::Locked as _;
 use openraft::OptionalSend;
 use openraft::storage::{IOFlushed, LogState, RaftLogReader, RaftLogStorage};
 use tokio::sync::{oneshot, watch};
@@ -283,7 +284,7 @@ impl LogStore {
 
     /// The log's current state.
     pub fn stats(&self) -> LogStats {
-        let (state, bytes) = *self.inner.summary.lock().expect("no panic while held");
+        let (state, bytes) = *self.inner.summary.locked();
         let index = |id: Option<LogId>| id.map_or(0, |id| id.index);
         LogStats {
             last_index: index(state.last.max(state.purged)),
@@ -347,7 +348,7 @@ impl LogStore {
     }
 
     pub(crate) fn state(&self) -> JournalState {
-        self.inner.summary.lock().expect("no panic while held").0
+        self.inner.summary.locked().0
     }
 
     pub(crate) fn activity(&self) -> LogActivity {
@@ -506,11 +507,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
             self.inner.standing.note_committed(id);
         }
         // Raft can relearn a lost commit index, so it waits for the next flush.
-        self.inner
-            .waiting
-            .lock()
-            .expect("no panic while held")
-            .committed = committed;
+        self.inner.waiting.locked().committed = committed;
         self.inner.check()
     }
 

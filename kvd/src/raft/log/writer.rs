@@ -8,6 +8,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
 use kvd_core::crash_point;
+use kvd_core::lock::Locked as _;
 
 use super::chunk::{Chunk, ChunkFile};
 use super::preallocation::Preallocation;
@@ -62,12 +63,12 @@ impl Writer {
 
     /// An empty buffer for the next records.
     pub(super) fn buffer(&self) -> Vec<u8> {
-        std::mem::take(&mut self.spare.lock().expect("no panic while held"))
+        std::mem::take(&mut self.spare.locked())
     }
 
     /// Completes the `rotations`, appends `records`, and syncs.
     pub(super) fn flush(&self, rotations: Vec<Rotation>, mut records: Vec<u8>) -> io::Result<()> {
-        let mut slot = self.tail.lock().expect("no panic while held");
+        let mut slot = self.tail.locked();
         let mut tail = slot
             .take()
             .ok_or_else(|| io::Error::other("an earlier flush failed"))?;
@@ -91,7 +92,7 @@ impl Writer {
         *slot = Some(tail);
         records.clear();
         records.shrink_to(BUFFER_BYTES_KEPT);
-        *self.spare.lock().expect("no panic while held") = records;
+        *self.spare.locked() = records;
         Ok(())
     }
 

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt as _, stream};
+use kvd_core::lock::Locked as _;
 use openraft::base::{BoxFuture, BoxStream};
 use openraft::errors::{
     NetworkError, RPCError, ReplicationClosed, StreamingError, Timeout, Unreachable,
@@ -55,7 +56,7 @@ impl Links {
     }
 
     fn get(&self, kind: ConnKind, target: NodeId, addr: &str) -> Arc<Link> {
-        let mut shared = self.shared.lock().expect("no panic while held");
+        let mut shared = self.shared.locked();
         if shared.len() > SPARE_LINKS_MAX {
             shared.retain(|_, link| Arc::strong_count(link) > 1);
         }
@@ -67,7 +68,7 @@ impl Links {
     }
 
     fn clear(&self) {
-        self.shared.lock().expect("no panic while held").clear();
+        self.shared.locked().clear();
     }
 }
 
@@ -542,14 +543,14 @@ impl RequestClient {
 
     /// For how long there has been a connection to `target` at `addr`; `None` when there is none.
     pub fn connected_for(&self, target: NodeId, addr: &str) -> Option<Duration> {
-        let shared = self.links.shared.lock().expect("no panic while held");
+        let shared = self.links.shared.locked();
         let key = (target, addr.to_owned(), ConnKind::Request);
         shared.get(&key)?.age()
     }
 
     /// Makes the next call to `target` at `addr` open a new connection. Running calls continue.
     pub(crate) fn redial(&self, target: NodeId, addr: &str) {
-        let mut shared = self.links.shared.lock().expect("no panic while held");
+        let mut shared = self.links.shared.locked();
         shared.remove(&(target, addr.to_owned(), ConnKind::Request));
     }
 

@@ -9,6 +9,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use kvd_core::lock::Locked as _;
 use tokio::sync::watch;
 use tokio::time::sleep;
 
@@ -70,7 +71,7 @@ impl Keyring {
         let tagged = [TAG_PREFIX, parts.next().unwrap_or_default()].concat();
         let offered = parts.find_map(|tag| keys.iter().position(|key| key.verify(&tagged, tag)));
         let guess = || {
-            let guesses = self.guesses.lock().expect("no panic while held");
+            let guesses = self.guesses.locked();
             position(&keys, guesses.get(&dialer)?)
         };
         keys[offered.or_else(guess).unwrap_or(keys.len() - 1)].clone()
@@ -136,7 +137,7 @@ impl ConnSecret {
         };
         let keys = ring.keys.current();
         let next = position(&keys, &self.key).map_or(0, |at| at + usize::from(!is_proven));
-        let mut guesses = ring.guesses.lock().expect("no panic while held");
+        let mut guesses = ring.guesses.locked();
         if guesses.len() >= GUESSES_MAX {
             guesses.pop_first();
         }

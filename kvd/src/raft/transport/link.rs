@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use std::future::poll_fn;
 use std::sync::{Arc, Mutex, MutexGuard};
 
+use kvd_core::lock::Locked as _;
 use tokio::runtime::Handle;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, timeout};
@@ -96,7 +97,7 @@ impl State {
 }
 
 fn lock(state: &Mutex<State>) -> MutexGuard<'_, State> {
-    state.lock().expect("no panic while held")
+    state.locked()
 }
 
 /// A request in flight. Dropping it forgets the request; an answer that still comes is ignored.
@@ -215,7 +216,7 @@ impl Link {
 
     /// For how long there has been a connection; `None` when there is none.
     pub(super) fn age(&self) -> Option<std::time::Duration> {
-        match &*self.slot.lock().expect("no panic while held") {
+        match &*self.slot.locked() {
             Slot::Live(live) if !live.is_dead() => Some(live.since.elapsed()),
             _ => None,
         }
@@ -231,7 +232,7 @@ impl Link {
     /// attempt, or a caller with a short timeout could never connect.
     pub(super) async fn live(self: &Arc<Self>) -> Result<Arc<Live>, CallError> {
         let receiver = {
-            let mut slot = self.slot.lock().expect("no panic while held");
+            let mut slot = self.slot.locked();
             match &mut *slot {
                 Slot::Live(live) if live.takes_requests() => return Ok(live.clone()),
                 Slot::Connecting(callers) => {
@@ -304,7 +305,7 @@ impl Link {
             Ok(live) => Slot::Live(live.clone()),
             Err(_) => Slot::Idle,
         };
-        let before = std::mem::replace(&mut *self.slot.lock().expect("no panic while held"), slot);
+        let before = std::mem::replace(&mut *self.slot.locked(), slot);
         if let Slot::Connecting(callers) = before {
             for caller in callers {
                 let _ = caller.send(outcome.clone());

@@ -7,6 +7,7 @@ use std::sync::{Arc, Mutex, RwLock};
 use bytes::Bytes;
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt as _, StreamExt as _, TryFutureExt as _, stream};
+use kvd_core::lock::Locked as _;
 use openraft::Raft;
 use openraft::base::BoxStream;
 use openraft::raft::{AppendEntriesResponse, VoteRequest, VoteResponse};
@@ -129,7 +130,7 @@ impl RaftSlot {
     /// Connections that were made before should be dropped with [`Service::disconnect`].
     pub fn set(&self, port: Option<Arc<dyn RaftPort>>) {
         *self.0.port.write().expect("no panic while held") = port;
-        *self.0.heard.lock().expect("no panic while held") = None;
+        *self.0.heard.locked() = None;
     }
 
     fn get(&self) -> Option<Arc<dyn RaftPort>> {
@@ -138,12 +139,12 @@ impl RaftSlot {
 
     fn hear(&self, append: &Append) {
         let heard = (append.vote.leader_id.term, Instant::now());
-        *self.0.heard.lock().expect("no panic while held") = Some(heard);
+        *self.0.heard.locked() = Some(heard);
     }
 
     /// When the last heartbeat or entry arrived from the leader of `term`.
     pub fn heard(&self, term: u64) -> Option<Instant> {
-        let heard = *self.0.heard.lock().expect("no panic while held");
+        let heard = *self.0.heard.locked();
         heard.filter(|(of, _)| *of == term).map(|(_, at)| at)
     }
 }

@@ -18,6 +18,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::{StreamExt as _, stream};
 use hyper::body::{Body, Frame};
+use kvd_core::lock::Locked as _;
 use object_store::client::{
     HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpRequestBody,
     HttpResponse, HttpResponseBody, HttpService,
@@ -103,7 +104,7 @@ impl Connector {
 impl HttpConnector for Connector {
     fn connect(&self, options: &ClientOptions) -> object_store::Result<HttpClient> {
         let key = (connect_timeout(options), is_on(options, Key::AllowHttp));
-        let mut clients = self.clients.lock().expect("no panic while held");
+        let mut clients = self.clients.locked();
         let client = match clients.get(&key) {
             Some(client) => client.clone(),
             None => self
@@ -212,7 +213,7 @@ impl Service {
             at: began,
         }));
         *request.body_mut() = Some(counted(body, sent.clone()).await?);
-        let progress = || *sent.lock().expect("no panic while held");
+        let progress = || *sent.locked();
         let mut response = pin!(self.client.execute(request));
         loop {
             let before = progress();
@@ -266,7 +267,7 @@ async fn counted(
 ) -> Result<reqwest::Body, HttpError> {
     if let Some(document) = body.as_bytes() {
         // It is short. Its length is not among the headers, so it cannot be a stream.
-        sent.lock().expect("no panic while held").bytes = document.len() as u64;
+        sent.locked().bytes = document.len() as u64;
         return Ok(document.clone().into());
     }
     let mut frames = Vec::new();
@@ -275,7 +276,7 @@ async fn counted(
         frames.extend(data.chunks(FRAME_BYTES).map(|chunk| data.slice_ref(chunk)));
     }
     let frames = stream::iter(frames).map(move |frame| {
-        let mut sent = sent.lock().expect("no panic while held");
+        let mut sent = sent.locked();
         sent.bytes += frame.len() as u64;
         sent.at = Instant::now();
         io::Result::Ok(frame)

@@ -9,6 +9,7 @@ use std::ops::Range;
 use std::sync::Mutex;
 
 use hyper::HeaderMap;
+use kvd_core::lock::Locked as _;
 use reqwest::Url;
 
 const REDACTED: &str = "[redacted]";
@@ -63,7 +64,7 @@ impl Secrets {
         let query = url.query_pairs();
         let identity =
             query.filter_map(|(name, value)| (name == "WebIdentityToken").then_some(value));
-        let mut learned = self.learned.lock().expect("no panic while held");
+        let mut learned = self.learned.locked();
         for secret in headers.chain(identity) {
             let (secret, _) = unescape(&secret);
             learned.retain(|known| *known != secret);
@@ -74,7 +75,7 @@ impl Secrets {
 
     pub(super) fn redact(&self, text: &str) -> String {
         let (plain, origins) = unescape(text);
-        let learned = self.learned.lock().expect("no panic while held");
+        let learned = self.learned.locked();
         let is_in_word = |at: Option<usize>| {
             (at.and_then(|at| plain.get(at))).is_some_and(u8::is_ascii_alphanumeric)
         };

@@ -12,6 +12,7 @@ use std::time::Duration;
 use kvd_core::command::session::shard::{MoveRequest, PAUSED};
 use kvd_core::keyspace::SlotRange;
 use kvd_core::keyspace::transfer::Size;
+use kvd_core::lock::Locked as _;
 use kvd_core::resp::Reply;
 use kvd_core::shards::{Copier, MoveId, Shard, Step, libraries_digest, survey};
 use tokio::time::{Instant, timeout};
@@ -87,7 +88,7 @@ impl Mover {
 
     /// Checks a token against the reservation, and renews that if `until` is given.
     fn check_token(&self, token: Option<&str>, until: Option<Instant>) -> Outcome {
-        let mut reservation = self.reservation.lock().expect("no panic while held");
+        let mut reservation = self.reservation.locked();
         let is_other =
             |(holder, end): &(String, Instant)| token != Some(holder) && Instant::now() < *end;
         if reservation.as_ref().is_some_and(is_other) {
@@ -121,7 +122,7 @@ impl Mover {
 
     /// The pauses that have not ended.
     fn pauses(&self) -> MutexGuard<'_, BTreeMap<String, Instant>> {
-        let mut pauses = self.pauses.lock().expect("no panic while held");
+        let mut pauses = self.pauses.locked();
         pauses.retain(|_, until| Instant::now() < *until);
         pauses
     }

@@ -18,6 +18,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use kvd_core::keyspace::{Databases, Db};
+use kvd_core::lock::Locked as _;
 use serde::{Deserialize, Serialize};
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, timeout};
@@ -158,7 +159,7 @@ impl Archiver {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().expect("no panic while held")
+        self.state.locked()
     }
 
     pub(in crate::node) fn progress(&self) -> Progress {

@@ -4,9 +4,10 @@
 //! the writes since the last one, so it comes as late as three limits allow: the memory budget, the
 //! recovery target and free disk space.
 
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use kvd_core::lock::Locked as _;
 use kvd_core::storage::{Caps, Counters, DELETIONS_MAX, Store};
 
 use crate::config::Values;
@@ -150,37 +151,33 @@ impl CheckpointSchedule {
         }
     }
 
-    fn lock(&self) -> MutexGuard<'_, ScheduleState> {
-        self.state.lock().expect("no panic while held")
-    }
-
     pub(super) fn set_target(&self, target: Duration) {
-        self.lock().target = target;
+        self.state.locked().target = target;
     }
 
     /// Sets how many changes the disk has room for between two syncs. Returns whether that is more.
     pub(super) fn set_changes_max(&self, changes: u64) -> bool {
         let changes = changes.max(UNSYNCED_MIN);
-        std::mem::replace(&mut self.lock().changes_max, changes) < changes
+        std::mem::replace(&mut self.state.locked().changes_max, changes) < changes
     }
 
     /// Whether a shortage of disk space forces small batches.
     pub(super) fn is_limited(&self) -> bool {
-        self.is_durable && self.lock().changes_max < LIMITED_CHANGES
+        self.is_durable && self.state.locked().changes_max < LIMITED_CHANGES
     }
 
     /// Adds the [`replay_work`] of applied entries.
     pub(super) fn add(&self, work: Duration) {
-        self.lock().applied += work;
+        self.state.locked().applied += work;
     }
 
     /// The work that a flush which begins now will cover.
     pub(super) fn applied(&self) -> Duration {
-        self.lock().applied
+        self.state.locked().applied
     }
 
     pub(super) fn set_flushed(&self, work: Duration, keys: usize) {
-        let mut state = self.lock();
+        let mut state = self.state.locked();
         state.flushed = work;
         state.flushed_keys += keys;
     }
@@ -189,7 +186,7 @@ impl CheckpointSchedule {
     pub(super) fn set_synced(&self) {
         let synced_changes = self.store.stored_changes();
         let cold_key_time = cold_key_time(&self.store);
-        let mut state = self.lock();
+        let mut state = self.state.locked();
         state.cold_key_time = cold_key_time;
         if synced_changes >= state.synced_changes + state.inherited_changes {
             (state.inherited, state.inherited_changes) = (Duration::ZERO, 0);
@@ -201,7 +198,8 @@ impl CheckpointSchedule {
     /// The estimated time of a replay after a crash now; `None` for a volatile engine.
     pub(super) fn replay_time(&self) -> Option<Duration> {
         let counters = self.store.counters();
-        self.is_durable.then(|| self.lock().replay_time(&counters))
+        self.is_durable
+            .then(|| self.state.locked().replay_time(&counters))
     }
 
     fn gauges(&self, counters: &Counters) -> impl Iterator<Item = Gauge> + use<> {
@@ -211,7 +209,7 @@ impl CheckpointSchedule {
             due: counters.flush_bytes as f64,
             max: counters.unflushed_bytes_max as f64,
         };
-        let state = *self.lock();
+        let state = *self.state.locked();
         let limit = state.target.as_secs_f64() * REPLAY_SHARE;
         let time = Gauge {
             limit: BacklogLimit::RecoveryTarget,

@@ -4,6 +4,7 @@ use std::collections::VecDeque;
 use std::sync::{Mutex, MutexGuard};
 use std::time::Duration;
 
+use kvd_core::lock::Locked as _;
 use tokio::time::Instant;
 
 use super::schedule::BacklogLimit;
@@ -49,7 +50,7 @@ impl Stalls {
 
     /// The state with the running wait counted up to now, and the uptime.
     fn current(&self) -> (MutexGuard<'_, StallState>, Duration) {
-        let mut state = self.0.lock().expect("no panic while held");
+        let mut state = self.0.locked();
         let uptime = state.started.elapsed();
         state.advance(uptime);
         (state, uptime)

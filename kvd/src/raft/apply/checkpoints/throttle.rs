@@ -6,6 +6,7 @@
 use std::sync::Mutex;
 use std::time::Duration;
 
+use kvd_core::lock::Locked as _;
 use tokio::time::Instant;
 
 /// The target pressure at the end of a flush. The rest is headroom for slow flushes.
@@ -58,13 +59,9 @@ struct Busy {
 }
 
 impl Throttle {
-    fn lock(&self) -> std::sync::MutexGuard<'_, ThrottleState> {
-        self.0.lock().expect("no panic while held")
-    }
-
     /// Records the start of a flush.
     pub(super) fn flush_started(&self, now: Instant) {
-        self.lock().busy = Some(Busy {
+        self.0.locked().busy = Some(Busy {
             from: now,
             stored: 0,
             storing: 0,
@@ -73,14 +70,14 @@ impl Throttle {
 
     /// Records that the engine was given `bytes`.
     pub(super) fn stored(&self, bytes: usize) {
-        if let Some(busy) = &mut self.lock().busy {
+        if let Some(busy) = &mut self.0.locked().busy {
             busy.stored += bytes;
         }
     }
 
     /// Records the end of a flush.
     pub(super) fn flush_ended(&self, now: Instant) {
-        let mut state = self.lock();
+        let mut state = self.0.locked();
         if let Some(busy) = state.busy.take()
             && busy.stored >= SAMPLE_BYTES_MIN
         {
@@ -93,7 +90,7 @@ impl Throttle {
     /// How long to wait before more is applied, while the engine is getting `storing` bytes. The
     /// pressure `full` is between 0 and 1.
     pub(super) fn pause(&self, full: f64, storing: usize, now: Instant) -> Option<Duration> {
-        let mut state = self.lock();
+        let mut state = self.0.locked();
         let (asked, was_full) = state.asked.replace((now, full)).unwrap_or((now, full));
         let byte_s = state.byte_s.unwrap_or(BYTE_FIRST_S);
         let Some(busy) = &mut state.busy else {

@@ -4,6 +4,7 @@ use std::collections::VecDeque;
 use std::sync::Mutex;
 
 use kvd_core::keyspace::View;
+use kvd_core::lock::Locked as _;
 use kvd_core::storage::ReadView;
 use tokio::sync::watch;
 
@@ -34,7 +35,7 @@ impl Default for Digests {
 impl Digests {
     /// Reserves the digest of the state after entry `index`; `false` if too many are pending.
     pub(crate) fn begin(&self, index: u64) -> bool {
-        let mut kept = self.kept.lock().expect("no panic while held");
+        let mut kept = self.kept.locked();
         if kept.iter().filter(|(_, digest)| digest.is_none()).count() >= PENDING_MAX {
             return false;
         }
@@ -51,7 +52,7 @@ impl Digests {
             .and_then(|view| view.digest())
             .map(|digest| kvd_core::hex::text(&digest))
             .map_err(|error| error.to_string());
-        let mut kept = self.kept.lock().expect("no panic while held");
+        let mut kept = self.kept.locked();
         let index = position.index();
         if let Some(slot) = kept.iter_mut().find(|(kept, _)| *kept == index) {
             slot.1 = Some(digest);
@@ -66,7 +67,7 @@ impl Digests {
         let mut changes = self.changed.subscribe();
         loop {
             let found = {
-                let kept = self.kept.lock().expect("no panic while held");
+                let kept = self.kept.locked();
                 let slot = kept.iter().find(|(kept, _)| *kept == index);
                 slot.map(|(_, digest)| digest.clone())
             };

@@ -5,13 +5,14 @@
 //! needed to compute it, as followers and a replay do.
 
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
 use kvd_core::command::replicated::acl::USERS_KEY;
 use kvd_core::keyspace::Finished;
 use kvd_core::keyspace::encoding::system_key;
+use kvd_core::lock::Locked as _;
 use kvd_core::storage::Memtable;
 use openraft::EntryPayload;
 
@@ -59,14 +60,14 @@ impl Precomputed {
     /// Adds the result of an entry that is about to be appended. The state that it was computed on
     /// must be committed.
     pub(crate) fn add(&self, entry: Bytes, computed: Computed) {
-        let mut results = self.lock();
+        let mut results = self.0.locked();
         results.retain(|(_, earlier)| earlier.state.index < computed.state.index);
         results.push_back((entry, computed));
     }
 
     /// The changes of the entries after `applied` up to `last`, if scripts can run on all of them.
     pub(crate) fn overlays(&self, applied: u64, last: u64) -> Option<Vec<Arc<Overlay>>> {
-        let results = self.lock();
+        let results = self.0.locked();
         let overlay = |index| {
             let mut states = results.iter().map(|(_, computed)| &computed.state);
             states.find(|state| state.index == index && !state.changes_users())
@@ -79,7 +80,8 @@ impl Precomputed {
     /// Removes the result for the index of `entry`, and returns it if it is that entry's.
     pub(crate) fn take(&self, entry: &Entry) -> Option<Computed> {
         let (bytes, computed) = self
-            .lock()
+            .0
+            .locked()
             .pop_front_if(|(_, computed)| computed.state.index == entry.log_id.index)?;
         matches!(&entry.payload, EntryPayload::Normal(proposal) if proposal.bytes == bytes)
             .then_some(computed)
@@ -87,12 +89,9 @@ impl Precomputed {
 
     /// Drops the results up to `index`.
     pub(crate) fn discard_through(&self, index: u64) {
-        self.lock()
+        self.0
+            .locked()
             .retain(|(_, computed)| computed.state.index > index);
-    }
-
-    fn lock(&self) -> MutexGuard<'_, VecDeque<(Bytes, Computed)>> {
-        self.0.lock().expect("no panic while held")
     }
 }
 

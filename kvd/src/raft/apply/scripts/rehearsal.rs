@@ -13,6 +13,7 @@ use kvd_core::command::data::search::ENTRY_WORK;
 use kvd_core::command::replicated::eval::is_interpreted;
 use kvd_core::keyspace::{Databases, Txn};
 use kvd_core::level::{HISTORY_LEVEL, OPERATIONS_LEVEL};
+use kvd_core::lock::Locked as _;
 use kvd_core::pubsub::Message;
 use kvd_core::resp::Reply;
 use kvd_core::storage::{Stack, Store};
@@ -74,7 +75,7 @@ impl RehearsalControl {
 
     /// Lets no batch start but the first. Returns how many take part.
     pub(crate) fn close(&self) -> usize {
-        let mut started = self.started.lock().expect("no panic while held");
+        let mut started = self.started.locked();
         started.1 = true;
         started.0.max(1)
     }
@@ -89,7 +90,7 @@ impl RehearsalControl {
 
     /// Returns whether the next batch may run.
     fn start_batch(&self) -> bool {
-        let (started, is_closed) = &mut *self.started.lock().expect("no panic while held");
+        let (started, is_closed) = &mut *self.started.locked();
         let may_start = *started == 0 || !*is_closed;
         *started += usize::from(may_start);
         may_start

@@ -1,7 +1,9 @@
 //! What the log's disk is doing, readable while a call to it hangs.
 
-use std::sync::{Mutex, MutexGuard};
+use std::sync::Mutex;
 use std::time::Duration;
+
+use kvd_core::lock::Locked as _;
 
 /// The usual time of a flush is the median of this many.
 const FLUSHES_KEPT: usize = 5;
@@ -47,22 +49,18 @@ impl LogActivity {
 pub(super) struct SharedActivity(Mutex<LogActivity>);
 
 impl SharedActivity {
-    fn lock(&self) -> MutexGuard<'_, LogActivity> {
-        self.0.lock().expect("no panic while held")
-    }
-
     pub(super) fn current(&self) -> LogActivity {
-        *self.lock()
+        *self.0.locked()
     }
 
     pub(super) fn flush_begins(&self, appended_bytes: u64) {
-        let mut activity = self.lock();
+        let mut activity = self.0.locked();
         activity.flushing = Some(appended_bytes.saturating_sub(activity.covered));
         activity.covered = appended_bytes;
     }
 
     pub(super) fn flush_ended(&self, took: Duration) {
-        let mut activity = self.lock();
+        let mut activity = self.0.locked();
         activity.flushing = None;
         activity.flushes += 1;
         activity.times.rotate_right(1);
@@ -70,9 +68,9 @@ impl SharedActivity {
     }
 
     pub(super) fn reading<T>(&self, read: impl FnOnce() -> T) -> T {
-        self.lock().readers += 1;
+        self.0.locked().readers += 1;
         let result = read();
-        let mut activity = self.lock();
+        let mut activity = self.0.locked();
         activity.readers -= 1;
         activity.reads += 1;
         result

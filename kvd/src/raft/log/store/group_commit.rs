@@ -5,6 +5,7 @@ use std::io;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, RwLockWriteGuard};
 
+use kvd_core::lock::Locked as _;
 use tokio::time::Instant;
 
 use super::{Inner, SYNCED_IN_PLACE_WITHIN, Waiter, Waiting, next_index};
@@ -35,14 +36,14 @@ impl Inner {
     }
 
     fn summarize(&self, journal: &dyn Journal) {
-        *self.summary.lock().expect("no panic while held") = (journal.state(), journal.bytes());
+        *self.summary.locked() = (journal.state(), journal.bytes());
     }
 
     pub(super) fn probe(self: &Arc<Self>) {
         let Ok(mut journal) = self.journal.try_write() else {
             return;
         };
-        let mut waiting = self.waiting.lock().expect("no panic while held");
+        let mut waiting = self.waiting.locked();
         if !waiting.flushing && self.check().is_ok() {
             self.begin(&mut **journal, &mut waiting);
         }
@@ -61,7 +62,7 @@ impl Inner {
                 return Err(error);
             }
         };
-        let mut waiting = self.waiting.lock().expect("no panic while held");
+        let mut waiting = self.waiting.locked();
         waiting.waiters.push_back(waiter);
         if waiting.flushing {
             return Ok(());
@@ -141,7 +142,7 @@ impl Inner {
         let shared = Arc::new(Mutex::new(Some(waiters)));
         let own = shared.clone();
         let begun = journal.flush(Box::new(move |result| {
-            let waiters = own.lock().expect("no panic while held").take();
+            let waiters = own.locked().take();
             let waiters = waiters.unwrap_or_default();
             let result = match result {
                 Ok(()) => {
@@ -158,7 +159,7 @@ impl Inner {
             }
         }));
         if let Err(error) = begun {
-            let waiters = shared.lock().expect("no panic while held").take();
+            let waiters = shared.locked().take();
             self.fail(&error, waiters.unwrap_or_default());
         }
     }
@@ -171,7 +172,7 @@ impl Inner {
             .store(took > SYNCED_IN_PLACE_WITHIN, Ordering::Relaxed);
         // Start the next flush before notifying this one's waiters, to keep the disk busy.
         let mut journal = self.journal.write().expect("no panic while held");
-        let mut waiting = self.waiting.lock().expect("no panic while held");
+        let mut waiting = self.waiting.locked();
         if !waiting.is_probe {
             self.phases.fsync.note(took);
         }

@@ -6,6 +6,7 @@ mod encode;
 use std::ops::RangeInclusive;
 use std::sync::{Arc, Mutex};
 
+use kvd_core::lock::Locked as _;
 use mlua::{Lua, MultiValue, Result, Table, Value};
 
 use super::native::{Args, define, run};
@@ -113,7 +114,7 @@ pub(super) fn library(lua: &Lua, own: Option<Arc<Mutex<Settings>>>) -> Result<Ta
         let own = own.clone();
         define(lua, &table, name, move |args| {
             if let Some(own) = &own {
-                return function(args, &mut own.lock().expect("no panic while held"));
+                return function(args, &mut own.locked());
             }
             let mut settings = run(args.lua).json;
             let result = function(args, &mut settings);

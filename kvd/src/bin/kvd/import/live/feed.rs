@@ -6,6 +6,7 @@ use std::sync::{Mutex, MutexGuard};
 use std::time::Duration;
 
 use bytes::{Buf as _, Bytes};
+use kvd_core::lock::Locked as _;
 
 use super::position::Position;
 use super::spool::Spool;
@@ -58,7 +59,7 @@ impl Feed {
     }
 
     pub(super) fn state(&self) -> MutexGuard<'_, FeedState> {
-        self.state.lock().expect("no panic while held")
+        self.state.locked()
     }
 
     pub(super) fn push_data(&self, bytes: &[u8], now_ms: u64) -> Result<()> {

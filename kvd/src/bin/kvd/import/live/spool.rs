@@ -10,6 +10,8 @@ use std::path::{Path, PathBuf};
 use std::sync::{Condvar, Mutex};
 use std::time::Duration;
 
+use kvd_core::lock::Locked as _;
+
 /// Disk space is released in pieces of this size.
 const SEGMENT_BYTES: u64 = if cfg!(test) { 16 } else { 128 << 20 };
 
@@ -54,7 +56,7 @@ impl Spool {
 
     pub(super) fn push(&self, bytes: &[u8]) -> io::Result<()> {
         let framed = [&bytes.len().to_ne_bytes(), bytes].concat();
-        let mut segments = self.segments.lock().expect("no panic while held");
+        let mut segments = self.segments.locked();
         let last = segments.back_mut().expect("there is a segment");
         last.file.write_all_at(&framed, last.written)?;
         last.written += framed.len() as u64;
@@ -68,7 +70,7 @@ impl Spool {
     /// The oldest string; `None` if there is none within `wait`.
     pub(super) fn pop(&self, wait: Duration) -> io::Result<Option<Vec<u8>>> {
         let is_drained = |segments: &mut VecDeque<Segment>| segments[0].read == segments[0].written;
-        let segments = self.segments.lock().expect("no panic while held");
+        let segments = self.segments.locked();
         let (mut segments, _) = self
             .pushed
             .wait_timeout_while(segments, wait, is_drained)
