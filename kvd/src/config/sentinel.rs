@@ -56,15 +56,7 @@ impl Values {
 
 #[cfg(test)]
 mod tests {
-    use crate::config::{ConfigError, NodeConfig, Sources};
-
-    fn load(settings: &str) -> Result<NodeConfig, ConfigError> {
-        let mut sources = Sources::default();
-        for (name, value) in settings.split(' ').filter_map(|pair| pair.split_once('=')) {
-            sources.set(name, value)?;
-        }
-        NodeConfig::load(sources)
-    }
+    use crate::config::tests::load_pairs as load;
 
     #[test]
     fn the_advertised_sentinel_address_follows_the_client_address() {

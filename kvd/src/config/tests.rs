@@ -374,3 +374,11 @@ fn the_first_initial_member_waits_for_confirmation_unless_forced() {
     }
     assert!(load("--force-bootstrap --join h:1", "", "").is_err());
 }
+
+pub(super) fn load_pairs(settings: &str) -> Result<NodeConfig, ConfigError> {
+    let mut sources = Sources::default();
+    for (name, value) in settings.split(' ').filter_map(|pair| pair.split_once('=')) {
+        sources.set(name, value)?;
+    }
+    NodeConfig::load(sources)
+}

@@ -167,15 +167,7 @@ pub(super) fn resolve(
 
 #[cfg(test)]
 mod tests {
-    use crate::config::{ConfigError, NodeConfig, Sources};
-
-    fn load(settings: &str) -> Result<NodeConfig, ConfigError> {
-        let mut sources = Sources::default();
-        for (name, value) in settings.split(' ').filter_map(|pair| pair.split_once('=')) {
-            sources.set(name, value)?;
-        }
-        NodeConfig::load(sources)
-    }
+    use crate::config::tests::load_pairs as load;
 
     #[test]
     fn the_tls_address_takes_its_host_from_the_plain_one() {

@@ -54,7 +54,7 @@ const FLAG_CALLER: u8 = 32;
 /// A forwarded batch names the user that allowed it. Sent from feature level 5 on, and never logged.
 const FLAG_GRANT: u8 = 64;
 
-/// Apply may stop between the batch's commands; see `apply::entries::deferral`. Written from feature level 10 on.
+/// Apply may stop between the batch's commands; see `deferral`. Written from feature level 10 on.
 const FLAG_DIVISIBLE: u8 = 128;
 
 /// The flags that only announce a field.

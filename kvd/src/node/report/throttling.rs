@@ -50,6 +50,7 @@ fn remedy(limit: BacklogLimit, engine: &str, caps: Caps, backlog_bytes_max: usiz
 
 #[cfg(test)]
 mod tests {
+    use super::BacklogLimit::*;
     use super::*;
 
     #[test]
@@ -63,39 +64,22 @@ mod tests {
             "faster disk",
         ];
         for (limit, engine, caps, named) in [
+            (Memory, "redb", full, "--maxmemory,fjall,faster disk"),
+            (Memory, "fjall", full, "--maxmemory,faster disk"),
+            (Memory, "sled", Caps::DURABLE, "fjall,faster disk"),
+            (Memory, "memory", Caps::VIEW, ""),
             (
-                BacklogLimit::Memory,
-                "redb",
-                full,
-                "--maxmemory,fjall,faster disk",
-            ),
-            (
-                BacklogLimit::Memory,
-                "fjall",
-                full,
-                "--maxmemory,faster disk",
-            ),
-            (
-                BacklogLimit::Memory,
-                "sled",
-                Caps::DURABLE,
-                "fjall,faster disk",
-            ),
-            (BacklogLimit::Memory, "memory", Caps::VIEW, ""),
-            (
-                BacklogLimit::RecoveryTarget,
+                RecoveryTarget,
                 "fjall",
                 full,
                 "--recovery-target,faster disk",
             ),
-            (BacklogLimit::DiskSpace, "redb", full, "space"),
+            (DiskSpace, "redb", full, "space"),
         ] {
             let remedy = remedy(limit, engine, caps, SMALL_BACKLOG_BYTES_MAX);
             let found: Vec<_> = words.into_iter().filter(|it| remedy.contains(it)).collect();
             assert_eq!(found.join(","), named, "{remedy}");
         }
-        assert!(
-            remedy(BacklogLimit::Memory, "sled", Caps::DURABLE, 1 << 20).contains("--maxmemory")
-        );
+        assert!(remedy(Memory, "sled", Caps::DURABLE, 1 << 20).contains("--maxmemory"));
     }
 }

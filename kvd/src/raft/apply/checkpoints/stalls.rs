@@ -125,6 +125,7 @@ impl StallState {
 mod tests {
     use tokio::time::advance;
 
+    use super::BacklogLimit::*;
     use super::*;
 
     fn stalled(total_s: u64, share: f64, limit: Option<BacklogLimit>) -> Stalled {
@@ -144,23 +145,14 @@ mod tests {
         let stalls = Stalls::new();
         assert_eq!(stalls.report(), stalled(0, 0.0, None));
         pass(10).await;
-        let stall = stalls.begin(BacklogLimit::DiskSpace);
+        let stall = stalls.begin(DiskSpace);
         pass(10).await;
-        assert_eq!(
-            stalls.report(),
-            stalled(10, 0.5, Some(BacklogLimit::DiskSpace))
-        );
+        assert_eq!(stalls.report(), stalled(10, 0.5, Some(DiskSpace)));
         pass(1000).await;
-        assert_eq!(
-            stalls.report(),
-            stalled(1010, 1.0, Some(BacklogLimit::DiskSpace))
-        );
+        assert_eq!(stalls.report(), stalled(1010, 1.0, Some(DiskSpace)));
         drop(stall);
         pass(45).await;
-        assert_eq!(
-            stalls.report(),
-            stalled(1010, 0.25, Some(BacklogLimit::DiskSpace))
-        );
+        assert_eq!(stalls.report(), stalled(1010, 0.25, Some(DiskSpace)));
         pass(15).await;
         assert_eq!(stalls.report(), stalled(1010, 0.0, None));
     }
@@ -169,13 +161,9 @@ mod tests {
     async fn the_limit_with_the_longest_recent_waits_is_named() {
         let stalls = Stalls::new();
         for (limit, seconds, named) in [
-            (BacklogLimit::Memory, 40, BacklogLimit::Memory),
-            (BacklogLimit::RecoveryTarget, 20, BacklogLimit::Memory),
-            (
-                BacklogLimit::RecoveryTarget,
-                15,
-                BacklogLimit::RecoveryTarget,
-            ),
+            (Memory, 40, Memory),
+            (RecoveryTarget, 20, Memory),
+            (RecoveryTarget, 15, RecoveryTarget),
         ] {
             let _stall = stalls.begin(limit);
             pass(seconds).await;
