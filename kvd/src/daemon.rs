@@ -1,7 +1,7 @@
 //! Runs a node with its server, from the start to a graceful stop.
 //!
-//! [`run`] is neither generic nor `async`. A crate that awaits the node's futures, or names the
-//! generic server, compiles openraft and the node a second time.
+//! [`run`] is neither generic nor `async`. A crate that awaits the node's futures compiles openraft
+//! and the node a second time.
 
 use std::io;
 use std::sync::Arc;
@@ -125,7 +125,7 @@ async fn serve(launch: Launch, process: &mut dyn Process) -> Result<(), Error> {
     result
 }
 
-async fn stop(node: &Node, server: &RespServer<Node>) {
+async fn stop(node: &Node, server: &RespServer) {
     // Transfer leadership while peers are still connected, so that requests in flight reach the new
     // leader.
     crash_point!("stop_begun");
@@ -152,7 +152,7 @@ async fn stop(node: &Node, server: &RespServer<Node>) {
 }
 
 impl ClientListeners {
-    fn serve(self, lobby: &Arc<Lobby<Node>>, config: &NodeConfig, tls: Option<&Arc<Tls>>) {
+    fn serve(self, lobby: &Arc<Lobby>, config: &NodeConfig, tls: Option<&Arc<Tls>>) {
         if let Some(tls) = tls {
             for listener in self.tls {
                 env::spawn(lobby.clone().serve(listener, Some(tls.clone()), false));

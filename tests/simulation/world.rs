@@ -46,7 +46,7 @@ impl Clock for WallClock {
 
 struct Running {
     node: Node,
-    server: RespServer<Node>,
+    server: RespServer,
     scope: Arc<NodeScope>,
 }
 

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use async_trait::async_trait;
 use kvd_core::level::FIRST_LEVEL;
 use kvd_core::pubsub::Message;
 use kvd_core::rdb::export;
@@ -21,7 +22,6 @@ use crate::server::host::{Admin, Condition, Host, HostParts, InfoSection, Member
 use crate::server::proposed::Proposed;
 
 /// Operations that are newer than [`Service`] go to the node behind it, if there is one.
-#[derive(Clone)]
 pub(super) struct Adapter<S>(pub(super) S);
 
 /// Implements the methods that both traits have.
@@ -33,20 +33,30 @@ macro_rules! forward {
     };
 }
 
+#[async_trait]
 impl<S: Service> Host for Adapter<S> {
     forward! {
-        fn read(level: ReadLevel, after: u64) -> impl Future<Output = Result<Reading, Reply>> + Send;
         fn engine_failed(error: &storage::Error);
         fn audience() -> &Audience;
         fn publish(message: Message) -> usize;
         fn reads_are_fast() -> bool;
         fn leading_runtime() -> Option<tokio::runtime::Handle>;
         fn status() -> Status;
-        fn topology(hold: Duration) -> impl Future<Output = Result<Status, Reply>> + Send;
         fn set_backend_option(option: &str) -> Result<(), String>;
         fn limits() -> ConfigLimits;
-        fn export(options: export::Options) -> impl Future<Output = Result<(String, Spool), Reply>> + Send;
         fn client_capacity() -> usize;
+    }
+
+    async fn read(&self, level: ReadLevel, after: u64) -> Result<Reading, Reply> {
+        self.0.read(level, after).await
+    }
+
+    async fn topology(&self, hold: Duration) -> Result<Status, Reply> {
+        self.0.topology(hold).await
+    }
+
+    async fn export(&self, options: export::Options) -> Result<(String, Spool), Reply> {
+        self.0.export(options).await
     }
 
     fn hang(&self) -> Option<Hang> {
@@ -69,7 +79,7 @@ impl<S: Service> Host for Adapter<S> {
         }
     }
 
-    fn propose(&self, group: Group) -> impl Future<Output = Proposed> + Send {
+    async fn propose(&self, group: Group) -> Proposed {
         Proposed::of(group, move |group| async move {
             match self.0.propose(group, None).await {
                 // The released form of a batch that is kept out of the log.
@@ -81,6 +91,7 @@ impl<S: Service> Host for Adapter<S> {
                 written => written,
             }
         })
+        .await
     }
 
     async fn ensure(&self, condition: Condition) -> Result<(), Reply> {

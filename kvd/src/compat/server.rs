@@ -1,5 +1,7 @@
 //! The released server, which takes any [`Service`].
 
+use std::marker::PhantomData;
+
 use super::adapter::Adapter;
 use super::service::Service;
 use super::settings::Subset as _;
@@ -9,11 +11,11 @@ use crate::metrics::Metrics;
 use crate::server::{RespServer, ServerSettings};
 
 /// The client-facing server of one node. Cheap to clone.
-pub struct Server<S>(RespServer<Adapter<S>>);
+pub struct Server<S>(RespServer, PhantomData<fn() -> S>);
 
 impl<S> Clone for Server<S> {
     fn clone(&self) -> Self {
-        Server(self.0.clone())
+        Server(self.0.clone(), PhantomData)
     }
 }
 
@@ -22,7 +24,8 @@ impl<S: Service> Server<S> {
     pub fn new(service: S, settings: ServerSettings, env: Env) -> Self {
         let mut values = settings.over(service.tuning().over(Values::default()));
         values.max_entry_bytes = service.limits().value_bytes_max;
-        Server(RespServer::new(Adapter(service), values, env, |_| {}))
+        let server = RespServer::new(Adapter(service), values, env, |_| {});
+        Server(server, PhantomData)
     }
 
     /// Like [`new`](Self::new), with all of a node's settings for CONFIG GET to report.
@@ -34,7 +37,8 @@ impl<S: Service> Server<S> {
         set_log_level: fn(LogLevel),
     ) -> Self {
         let (host, values) = (Adapter(service), config.reported());
-        Server(RespServer::new(host, values, env, set_log_level))
+        let server = RespServer::new(host, values, env, set_log_level);
+        Server(server, PhantomData)
     }
 
     /// Stops accepting, and closes each connection after its pending replies.

@@ -120,7 +120,7 @@ const PHASES: [(&str, &str); 4] = [
     ("kvd_engine_write_duration_seconds", "Time of one background write to the engine"),
 ];
 
-pub(super) async fn render(node: &Node, server: &RespServer<Node>) -> String {
+pub(super) async fn render(node: &Node, server: &RespServer) -> String {
     let (info, ready) = tokio::join!(server.info(), node.check_ready());
     let info = Info(
         info.lines()

@@ -67,7 +67,7 @@ impl Site {
     }
 
     /// Serves all paths from now on.
-    pub(crate) fn open(&self, node: Node, server: RespServer<Node>) {
+    pub(crate) fn open(&self, node: Node, server: RespServer) {
         let routes = Routes {
             node,
             server,

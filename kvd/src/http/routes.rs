@@ -35,7 +35,7 @@ const CONTENT_POLICY: &str =
 #[derive(Clone)]
 pub(super) struct Routes {
     pub(super) node: Node,
-    pub(super) server: RespServer<Node>,
+    pub(super) server: RespServer,
     /// Whether all paths but the probes need credentials.
     pub(super) authenticates: bool,
 }

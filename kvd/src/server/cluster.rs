@@ -29,7 +29,7 @@ pub(super) fn host_port(addr: &str) -> (String, i64) {
 ///
 /// A member without such a port is down, with port 0. If that member leads, this node appears as
 /// the primary, since it forwards commands.
-pub(super) fn for_transport(host: &impl Host, mut status: Status, tls: bool) -> Status {
+pub(super) fn for_transport(host: &dyn Host, mut status: Status, tls: bool) -> Status {
     let mut stands_in = false;
     for peer in &mut status.members {
         let addr = host.addr(MemberPort::Client { of: peer, tls });

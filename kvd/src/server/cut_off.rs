@@ -13,8 +13,8 @@ use std::time::Duration;
 use kvd_core::command::session::effect::ClientKind;
 use tokio::time::{sleep, timeout};
 
+use super::Shared;
 use super::host::Condition;
-use super::{Host, Shared};
 
 /// How often the node's status is checked for a leader.
 const POLL: Duration = Duration::from_millis(50);
@@ -45,7 +45,7 @@ impl Reliance {
     }
 }
 
-impl<S: Host> Shared<S> {
+impl Shared {
     pub(super) async fn watch_quorum(self: Arc<Self>) {
         // Clients with lower ids connected while there was a leader.
         let mut first_later_id = 0;

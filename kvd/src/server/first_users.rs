@@ -10,13 +10,13 @@ use kvd_core::resp::Reply;
 
 use super::host::Condition;
 use super::proposed::{BatchError, Proposed};
-use super::{Host, RespServer, Shared};
+use super::{RespServer, Shared};
 use crate::config::NodeConfig;
 use crate::raft::entry::{GroupBuilder, Rule};
 
 const RETRY_AFTER: Duration = Duration::from_millis(200);
 
-impl<S: Host> RespServer<S> {
+impl RespServer {
     /// Returns once the cluster has users in place of the configured ones, which may need a quorum.
     /// Until then the node is less protected than configured, and must not serve clients.
     ///
@@ -46,7 +46,7 @@ impl<S: Host> RespServer<S> {
     }
 }
 
-impl<S: Host> Shared<S> {
+impl Shared {
     /// An edited file looks as if a restart had applied it, while the old passwords go on working.
     fn warn_of_differences(&self, config: &NodeConfig) {
         if config.users.is_empty() {

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use async_trait::async_trait;
 use kvd_core::command::session::shard;
 use kvd_core::pubsub::Message;
 use kvd_core::rdb::export;
@@ -28,20 +29,19 @@ use crate::scripting::Scripts;
 ///
 /// No method has a default, because one that succeeded silently could skip a check. A new
 /// operation is usually a variant of one of the enums below.
-pub trait Host: Clone + Send + Sync + 'static {
+///
+/// The server holds it as a trait object, which costs one allocation for each batch.
+#[async_trait]
+pub trait Host: Send + Sync + 'static {
     /// What the server asks for once, when it is created.
     fn parts(&self) -> HostParts;
 
     /// Proposes a command batch. It is held while there is no leader, and forwarded on a follower.
-    fn propose(&self, group: Group) -> impl Future<Output = Proposed> + Send;
+    async fn propose(&self, group: Group) -> Proposed;
     /// A consistent view at the freshness of `level`. A local view includes at least entry `after`.
-    fn read(
-        &self,
-        level: ReadLevel,
-        after: u64,
-    ) -> impl Future<Output = Result<Reading, Reply>> + Send;
+    async fn read(&self, level: ReadLevel, after: u64) -> Result<Reading, Reply>;
     /// Waits until `condition` holds. The error is the reply of a command that depends on it.
-    fn ensure(&self, condition: Condition) -> impl Future<Output = Result<(), Reply>> + Send;
+    async fn ensure(&self, condition: Condition) -> Result<(), Reply>;
     /// Reports a failed engine read, which stops the node.
     fn engine_failed(&self, error: &storage::Error);
     /// The subscriptions and tracked keys of this node's clients.
@@ -63,9 +63,9 @@ pub trait Host: Clone + Send + Sync + 'static {
     /// The call to the node's disk that hangs, if there is one.
     fn hang(&self) -> Option<Hang>;
     /// The node's status with the leader's view of the members. Waits up to `hold` for a leader.
-    fn topology(&self, hold: Duration) -> impl Future<Output = Result<Status, Reply>> + Send;
+    async fn topology(&self, hold: Duration) -> Result<Status, Reply>;
     /// The members that the leader cannot reach; `None` if it does not answer.
-    fn absent_members(&self) -> impl Future<Output = Option<Vec<NodeId>>> + Send;
+    async fn absent_members(&self) -> Option<Vec<NodeId>>;
     /// The cluster's feature level, as far as this node has applied the log.
     fn feature_level(&self) -> u16;
     /// The address of a port; `None` if there is no such port.
@@ -74,16 +74,12 @@ pub trait Host: Clone + Send + Sync + 'static {
     fn info(&self, section: InfoSection) -> Vec<(String, String)>;
 
     /// Executes a command about the node or its cluster, and returns the client's reply.
-    fn administer(&self, request: Admin) -> impl Future<Output = Reply> + Send;
+    async fn administer(&self, request: Admin) -> Reply;
     /// Writes a snapshot with every write acknowledged so far, and returns it with its last index.
     /// With `spares_disk` it fails rather than fill the disk.
-    fn backup(&self, spares_disk: bool)
-    -> impl Future<Output = Result<(u64, Spool), Reply>> + Send;
+    async fn backup(&self, spares_disk: bool) -> Result<(u64, Spool), Reply>;
     /// Writes an RDB file that holds everything acknowledged so far, and describes it in a line.
-    fn export(
-        &self,
-        options: export::Options,
-    ) -> impl Future<Output = Result<(String, Spool), Reply>> + Send;
+    async fn export(&self, options: export::Options) -> Result<(String, Spool), Reply>;
     /// Sets an engine option, given as `name=value`.
     fn set_backend_option(&self, option: &str) -> Result<(), String>;
     /// Takes over the settings after CONFIG SET. Returns the memory budget in effect, in bytes.
@@ -177,6 +173,7 @@ pub enum Admin {
     Shutdown,
 }
 
+#[async_trait]
 impl Host for Node {
     fn parts(&self) -> HostParts {
         HostParts {
@@ -189,8 +186,8 @@ impl Host for Node {
         }
     }
 
-    fn propose(&self, group: Group) -> impl Future<Output = Proposed> + Send {
-        Proposed::by(self, group)
+    async fn propose(&self, group: Group) -> Proposed {
+        Proposed::by(self, group).await
     }
 
     async fn read(&self, level: ReadLevel, after: u64) -> Result<Reading, Reply> {

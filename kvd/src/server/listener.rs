@@ -7,10 +7,10 @@ use std::time::Duration;
 use tokio::io::AsyncWriteExt as _;
 use tokio::time::{sleep, timeout};
 
+use super::RespServer;
 use super::clients::ClientEntry;
 use super::connection::Connection;
 use super::lobby::EarlyInput;
-use super::{Host, RespServer};
 use crate::env::{self, Listener, Stream};
 use crate::tls::Tls;
 
@@ -33,7 +33,7 @@ restart it with the '--protected-mode no' option. 4) Setup a an authentication p
 default user. NOTE: You only need to do one of the above things in order for the server to start \
 accepting connections from the outside.\r\n";
 
-impl<S: Host> RespServer<S> {
+impl RespServer {
     /// Serves clients of one listener until the server stops; returns when no more are accepted.
     pub async fn serve(self, listener: Box<dyn Listener>, tls: Option<Arc<Tls>>) {
         accept_clients(self, listener, tls, false).await;
@@ -57,8 +57,8 @@ impl Port {
     }
 }
 
-pub(super) async fn accept_clients<S: Host>(
-    server: RespServer<S>,
+pub(super) async fn accept_clients(
+    server: RespServer,
     mut listener: Box<dyn Listener>,
     tls: Option<Arc<Tls>>,
     is_sentinel: bool,
@@ -99,8 +99,8 @@ pub(super) fn is_loopback(addr: &str) -> bool {
 }
 
 /// Starts serving a connection, or returns it as rejected.
-pub(super) fn begin<S: Host>(
-    server: &RespServer<S>,
+pub(super) fn begin(
+    server: &RespServer,
     stream: Stream,
     addr: String,
     port: &Port,
@@ -109,8 +109,8 @@ pub(super) fn begin<S: Host>(
 }
 
 /// The same for a connection that has waited for the node's start.
-pub(super) fn resume<S: Host>(
-    server: &RespServer<S>,
+pub(super) fn resume(
+    server: &RespServer,
     stream: Stream,
     addr: String,
     port: &Port,

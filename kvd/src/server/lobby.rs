@@ -14,12 +14,12 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, SetOnce};
 use tokio::time::{Instant, sleep_until, timeout};
 
+use super::RespServer;
 use super::listener::{Port, accept_clients, resume};
-use super::{Host, RespServer};
 use crate::config::{NodeConfig, Values};
-use crate::env::{self, DescriptorBudget, Listener, Stream};
-use crate::outcome;
+use crate::env::{DescriptorBudget, Listener, Stream};
 use crate::tls::Tls;
+use crate::{env, outcome};
 
 /// How long a start may take before probes are told of it.
 pub(crate) const QUIET_START: Duration = Duration::from_secs(1);
@@ -34,12 +34,12 @@ const SEATS_MIN: usize = 8;
 const REPLY_TIME: Duration = Duration::from_secs(5);
 
 /// The client ports of a node, from its start on.
-pub(crate) struct Lobby<S> {
+pub(crate) struct Lobby {
     settings: Values,
     users: Vec<Declared>,
     quiet_until: Instant,
     seats: Arc<Semaphore>,
-    server: SetOnce<RespServer<S>>,
+    server: SetOnce<RespServer>,
 }
 
 /// What a client has sent before the server took it over.
@@ -51,7 +51,7 @@ pub(super) struct EarlyInput {
     pub(super) unanswered: BytesMut,
 }
 
-impl<S: Host> Lobby<S> {
+impl Lobby {
     pub(crate) fn new(config: &NodeConfig) -> Arc<Self> {
         let capacity = DescriptorBudget::current().clients(usize::MAX);
         let seats = config.values.maxclients.min(capacity).max(SEATS_MIN);
@@ -65,7 +65,7 @@ impl<S: Host> Lobby<S> {
     }
 
     /// Hands all listeners and waiting clients to the server.
-    pub(crate) fn open(&self, server: RespServer<S>) {
+    pub(crate) fn open(&self, server: RespServer) {
         assert!(self.server.set(server).is_ok(), "a node starts once");
     }
 

@@ -10,7 +10,7 @@ use kvd_core::command::replicated::acl::{DEFAULT_USER, User};
 use super::clients::ClientEntry;
 use super::host::Condition;
 use super::listener::is_loopback;
-use super::{Host, RespServer, Shared};
+use super::{RespServer, Shared};
 use crate::access::{Access, Directory, Login, Observer};
 use crate::config::Values;
 use crate::push::KeyFilter;
@@ -31,7 +31,7 @@ impl SharedLogin {
     }
 }
 
-impl<S: Host> Shared<S> {
+impl Shared {
     pub(super) fn follow_users(self: &Arc<Self>) {
         let settings = self.settings();
         let values = &settings;
@@ -133,7 +133,7 @@ impl<S: Host> Shared<S> {
     }
 }
 
-impl<S: Host> RespServer<S> {
+impl RespServer {
     /// Whether these are the credentials of a user who has a password and may run INFO.
     pub(crate) async fn may_observe(&self, name: &[u8], password: &[u8], client: &str) -> bool {
         let login = self.shared.authenticate(name, password).await;
@@ -146,7 +146,7 @@ impl<S: Host> RespServer<S> {
     }
 }
 
-impl<S: Host> Observer for Shared<S> {
+impl Observer for Shared {
     fn users_changed(&self, directory: &Directory) {
         for entry in self.clients().values() {
             let mut login = entry.login.lock();

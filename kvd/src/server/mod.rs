@@ -65,20 +65,13 @@ use crate::tls::Tls;
 
 /// The client-facing server of one node. Cheap to clone.
 #[doc(hidden)]
-pub struct RespServer<S> {
-    shared: Arc<Shared<S>>,
+#[derive(Clone)]
+pub struct RespServer {
+    shared: Arc<Shared>,
 }
 
-impl<S> Clone for RespServer<S> {
-    fn clone(&self) -> Self {
-        RespServer {
-            shared: self.shared.clone(),
-        }
-    }
-}
-
-struct Shared<S> {
-    host: S,
+struct Shared {
+    host: Arc<dyn Host>,
     scripts: Arc<Scripts>,
     access: Arc<Access>,
     routing: Arc<Routing>,
@@ -121,13 +114,19 @@ struct Shared<S> {
     run_id: String,
 }
 
-impl<S: Host> RespServer<S> {
+impl RespServer {
     /// A server without connections. `maxclients` is reduced to [`Host::client_capacity`].
     /// `set_log_level` is called when CONFIG SET changes `log-level`.
-    pub fn new(host: S, mut settings: Values, env: Env, set_log_level: fn(LogLevel)) -> Self {
+    pub fn new(
+        host: impl Host,
+        mut settings: Values,
+        env: Env,
+        set_log_level: fn(LogLevel),
+    ) -> Self {
+        let host: Arc<dyn Host> = Arc::new(host);
         let parts = host.parts();
         (parts.routing.is_standalone).store(!settings.cluster_enabled, SeqCst);
-        let capacity = client_capacity(&host, &settings);
+        let capacity = client_capacity(&*host, &settings);
         if settings.maxclients > capacity {
             tracing::warn!(
                 requested = settings.maxclients,
@@ -233,7 +232,7 @@ fn configure(settings: &Values, audience: &Audience, scripts: &Scripts) {
 }
 
 /// The most clients that leave descriptors for the node and its HTTP listener.
-fn client_capacity(host: &impl Host, values: &Values) -> usize {
+fn client_capacity(host: &dyn Host, values: &Values) -> usize {
     let http = match values.http_addr {
         Some(_) => DescriptorBudget::current().http_connections(),
         None => 0,
@@ -241,10 +240,10 @@ fn client_capacity(host: &impl Host, values: &Values) -> usize {
     host.client_capacity().saturating_sub(http).max(1)
 }
 
-impl<S: Host> Shared<S> {
+impl Shared {
     /// Checks a new `maxclients` against the limit on open files. The error is Redis's text.
     fn check_clients_max(&self, wanted: usize) -> Result<(), String> {
-        let capacity = client_capacity(&self.host, &self.settings());
+        let capacity = client_capacity(&*self.host, &self.settings());
         if wanted > capacity {
             return Err(format!(
                 "The operating system is not able to handle the specified number of clients, try \
@@ -286,7 +285,7 @@ impl<S: Host> Shared<S> {
     }
 }
 
-impl<S> Shared<S> {
+impl Shared {
     fn clients(&self) -> MutexGuard<'_, BTreeMap<u64, Arc<ClientEntry>>> {
         self.clients.lock().expect("no panic while held")
     }

@@ -12,8 +12,8 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
 
+use super::RespServer;
 use super::listener::{Port, begin};
-use super::{Host, RespServer};
 use crate::config::address;
 use crate::env::{self, Stream};
 use crate::log_throttle::Throttle;
@@ -55,7 +55,7 @@ impl Handshakes {
     }
 }
 
-impl<S: Host> RespServer<S> {
+impl RespServer {
     /// Starts a handshake, after which the client is served like any other.
     pub(super) fn start_handshake(&self, tls: Arc<Tls>, stream: Stream, addr: String, port: Port) {
         let (server, handshakes) = (self.clone(), &self.shared.handshakes);

@@ -11,8 +11,8 @@ use tokio::runtime::Handle;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::timeout;
 
+use super::Shared;
 use crate::node::{ReadLevel, Reading};
-use crate::server::{Host, Shared};
 
 /// Half of the runtime's blocking threads, so that no job waits for a thread.
 const RUNNING_MAX: usize = 256;
@@ -78,7 +78,7 @@ impl Turn {
     }
 }
 
-impl<S: Host> Shared<S> {
+impl Shared {
     /// Waits for `permit`, and returns it with a view that is at least as fresh as `reading`, which
     /// was taken with `level` and `after`.
     pub(super) async fn admit_read<P>(

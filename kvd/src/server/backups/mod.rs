@@ -10,7 +10,7 @@ use kvd_core::resp::Reply;
 use tokio::time::{Instant, sleep, timeout};
 
 use self::directory::{BackupDir, BackupFile};
-use super::{Host, Shared};
+use super::Shared;
 use crate::env;
 use crate::raft::NodeId;
 
@@ -113,7 +113,7 @@ impl Backups {
     }
 }
 
-impl<S: Host> Shared<S> {
+impl Shared {
     pub(super) fn backups(&self) -> MutexGuard<'_, Backups> {
         self.backups.lock().expect("no panic while held")
     }

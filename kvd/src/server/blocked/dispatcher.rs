@@ -19,8 +19,8 @@ use crate::env;
 use crate::node::{ReadLevel, Reading};
 use crate::push::Queued;
 use crate::raft::entry::Group;
+use crate::server::Shared;
 use crate::server::proposed::BatchError;
-use crate::server::{Host, Shared};
 
 /// How often the node checks that it still has a leader, without which no signal would come.
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
@@ -31,7 +31,7 @@ const CHAIN_ROUNDS_MAX: usize = 4;
 /// An attempt to propose, or an outcome that needs none.
 type Turn = (Arc<Waiter>, Result<Group, Served>);
 
-pub(super) async fn run<S: Host>(shared: Arc<Shared<S>>) {
+pub(super) async fn run(shared: Arc<Shared>) {
     let mut probe_at = Instant::now() + PROBE_INTERVAL;
     let mut timers = Timers::default();
     loop {
@@ -61,14 +61,14 @@ pub(super) async fn run<S: Host>(shared: Arc<Shared<S>>) {
 }
 
 /// Returns whether no client is left. The next one then starts a new dispatcher.
-fn retire<S: Host>(shared: &Shared<S>) -> bool {
+fn retire(shared: &Shared) -> bool {
     let mut blocked = shared.blocked();
     blocked.has_dispatcher = !blocked.places.is_empty() || !blocked.yielding.is_empty();
     !blocked.has_dispatcher
 }
 
 /// A linearizable view. If the node cannot get one, or its shard is fenced, all waiters get the error.
-async fn read_or_release<S: Host>(shared: &Shared<S>) -> Option<Reading> {
+async fn read_or_release(shared: &Shared) -> Option<Reading> {
     let read = shared.host.read(ReadLevel::Linearizable, 0).await;
     let error = match (
         read,
@@ -88,7 +88,7 @@ async fn read_or_release<S: Host>(shared: &Shared<S>) -> Option<Reading> {
 }
 
 /// Returns whether it has left something for other waiters.
-async fn round<S: Host>(shared: &Arc<Shared<S>>, timers: &mut Timers) -> bool {
+async fn round(shared: &Arc<Shared>, timers: &mut Timers) -> bool {
     let (signalled, mut heads) = (shared.awaited().take_signalled(), Heads::default());
     // A client that blocks from here on is left out, and signals again the changes that it has missed.
     shared.blocked().round += 1;
@@ -117,11 +117,7 @@ async fn round<S: Host>(shared: &Arc<Shared<S>>, timers: &mut Timers) -> bool {
 }
 
 /// The oldest waiter after a ticket that this round may serve.
-fn next_in<S: Host>(
-    shared: &Shared<S>,
-    queue: &Queue,
-    mut after: u64,
-) -> Option<(Queued, Arc<Waiter>)> {
+fn next_in(shared: &Shared, queue: &Queue, mut after: u64) -> Option<(Queued, Arc<Waiter>)> {
     loop {
         let queued = shared.awaited().next_in(queue, after)?;
         let blocked = shared.blocked();
@@ -135,7 +131,7 @@ fn next_in<S: Host>(
     }
 }
 
-fn plan<S: Host>(shared: &Shared<S>, reading: &Reading, heads: Heads) -> (Vec<Turn>, Supplies) {
+fn plan(shared: &Shared, reading: &Reading, heads: Heads) -> (Vec<Turn>, Supplies) {
     let (mut turns, mut supplies) = (Vec::new(), Supplies::reporting(shared.reported_redis()));
     let next = |queue: &Queue, after| next_in(shared, queue, after);
     let ownership = match shared.routing.any().then(|| reading.ownership()) {
@@ -159,13 +155,13 @@ fn plan<S: Host>(shared: &Shared<S>, reading: &Reading, heads: Heads) -> (Vec<Tu
 }
 
 /// Returns whether it has left something for other waiters.
-async fn serve<S: Host>(shared: &Shared<S>, (waiter, turn): Turn) -> bool {
+async fn serve(shared: &Shared, (waiter, turn): Turn) -> bool {
     let took = match ((waiter.recheck)(), turn) {
         (Err(denied), _) => {
             waiter.end(denied.into()).await;
             false
         }
-        (Ok(()), Ok(batch)) => waiter.attempt(&shared.host, batch).await,
+        (Ok(()), Ok(batch)) => waiter.attempt(&*shared.host, batch).await,
         (Ok(()), Err(served)) => {
             waiter.end(served).await;
             return false;

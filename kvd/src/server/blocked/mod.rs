@@ -20,9 +20,9 @@ use kvd_core::keyspace::Db;
 use tokio::sync::oneshot;
 
 pub(super) use self::waiter::{Recheck, Served, Waiter};
+use super::Shared;
 use crate::env;
 use crate::push::AwaitedKeys;
-use crate::server::{Host, Shared};
 
 /// The longest that a command yields to waiters. It matters during a failover or CLIENT PAUSE.
 const YIELD_TIME_MAX: Duration = Duration::from_secs(1);
@@ -46,15 +46,15 @@ struct Place {
 }
 
 /// A client's place in the queues of its keys. Dropping it withdraws the client.
-pub(super) struct Ticket<S: Host> {
-    shared: Arc<Shared<S>>,
+pub(super) struct Ticket {
+    shared: Arc<Shared>,
     number: u64,
     keys: Vec<(Db, Bytes)>,
     registered_at: u64,
 }
 
-impl<S: Host> Ticket<S> {
-    pub(super) fn take(shared: &Arc<Shared<S>>, keys: Vec<(Db, Bytes)>) -> Self {
+impl Ticket {
+    pub(super) fn take(shared: &Arc<Shared>, keys: Vec<(Db, Bytes)>) -> Self {
         let mut blocked = shared.blocked();
         blocked.last_ticket += 1;
         let number = blocked.last_ticket;
@@ -98,7 +98,7 @@ impl<S: Host> Ticket<S> {
     }
 }
 
-impl<S: Host> Drop for Ticket<S> {
+impl Drop for Ticket {
     fn drop(&mut self) {
         let place = self.shared.blocked().places.remove(&self.number);
         if let Some(Place { waiter, .. }) = place.flatten() {
@@ -109,7 +109,7 @@ impl<S: Host> Drop for Ticket<S> {
     }
 }
 
-impl<S: Host> Shared<S> {
+impl Shared {
     pub(super) fn awaited(&self) -> &AwaitedKeys {
         self.host.audience().awaited()
     }

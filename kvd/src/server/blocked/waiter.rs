@@ -147,7 +147,7 @@ impl Waiter {
     }
 
     /// Proposes an attempt if the client still waits. Returns whether it took something.
-    pub(super) async fn attempt(&self, host: &impl Host, batch: Group) -> bool {
+    pub(super) async fn attempt(&self, host: &dyn Host, batch: Group) -> bool {
         if !self.stop_waiting(State::Attempting) {
             return false;
         }

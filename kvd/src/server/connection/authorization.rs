@@ -5,9 +5,8 @@ use std::time::Duration;
 use kvd_core::command::{self, Flags, Role, Spec};
 use kvd_core::resp::Reply;
 
+use super::{Connection, Session};
 use crate::config::DebugCommand;
-use crate::server::Host;
-use crate::server::connection::{Connection, Session};
 use crate::server::host::Condition;
 use crate::server::listener::is_loopback;
 use crate::server::request::{Args, Request};
@@ -23,7 +22,7 @@ const PING_BUSY_THRESHOLD_MAX: Duration = Duration::from_secs(2);
 /// `rename-command`, since many configurations hide CONFIG, and errors state that limit anyway.
 const SIZE_LIMIT_REQUEST: &[&[u8]] = &[b"CONFIG", b"GET", b"max-entry-bytes"];
 
-impl<S: Host> Connection<S> {
+impl Connection {
     /// Looks up and checks a request. A rejected one gets its error reply here.
     pub(super) fn admit(&mut self, args: Args) -> Option<Request> {
         self.session.refresh_login();
@@ -84,7 +83,7 @@ impl<S: Host> Connection<S> {
     }
 }
 
-impl<S: Host> Session<S> {
+impl Session {
     /// Undoes `rename-command`. The Sentinel port stands for another server, so it has no renames.
     fn with_own_names(&self, args: Args) -> Result<Args, Reply> {
         let renames = &self.settings.renames;

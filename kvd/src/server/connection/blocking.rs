@@ -19,7 +19,6 @@ use super::{Connection, HALF_CLOSE_GRACE, Session, internal};
 use crate::env;
 use crate::node::ReadLevel;
 use crate::raft::entry::Group;
-use crate::server::Host;
 use crate::server::blocked::{Served, Ticket, Waiter};
 use crate::server::clients::unblocked_error;
 use crate::server::proposed::BatchError;
@@ -43,7 +42,7 @@ impl From<Reply> for Outcome {
     }
 }
 
-impl<S: Host> Connection<S> {
+impl Connection {
     pub(super) async fn execute_blocking(
         &mut self,
         request: Request,
@@ -235,7 +234,7 @@ impl<S: Host> Connection<S> {
     }
 }
 
-impl<S: Host> Session<S> {
+impl Session {
     /// Reads the keys of a request that has just arrived.
     async fn first_step(
         &mut self,

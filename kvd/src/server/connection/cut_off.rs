@@ -9,13 +9,12 @@ use kvd_core::command::{Role, Spec};
 
 use super::Session;
 use super::socket::Disconnected;
-use crate::server::Host;
 use crate::server::clients::ClientEntry;
 
 /// Watches one command of a connection; see `server::cut_off`.
 pub(super) struct CutOffGuard(Arc<ClientEntry>);
 
-impl<S: Host> Session<S> {
+impl Session {
     /// Records whether the next command needs the leader.
     pub(super) fn guard(&self, uses_leader: bool) -> CutOffGuard {
         self.entry.reliance.record(uses_leader);

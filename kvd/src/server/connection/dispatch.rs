@@ -6,9 +6,8 @@ use kvd_core::command::{Action, Effect};
 use kvd_core::resp::{self, Protocol, Reply};
 
 use super::{Connection, HALF_CLOSE_GRACE};
-use crate::server::Host;
 
-impl<S: Host> Connection<S> {
+impl Connection {
     /// Performs a session command and returns its reply, if it has one.
     pub(super) async fn perform(&mut self, action: Action) -> Option<Reply> {
         match action {

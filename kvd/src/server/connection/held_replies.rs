@@ -6,10 +6,9 @@ use kvd_core::resp::Reply;
 use super::Connection;
 use super::socket::Disconnected;
 use crate::node::SpooledPiece;
-use crate::server::Host;
 use crate::server::replies::{HeldReply, Piece};
 
-impl<S: Host> Connection<S> {
+impl Connection {
     /// Returns when little output is left. No push message can come between the pieces, because
     /// only this task writes them.
     pub(super) async fn send_held(&mut self, held: HeldReply) -> Result<(), Disconnected> {

@@ -10,10 +10,9 @@ use kvd_core::resp::Reply;
 use super::socket::Disconnected;
 use super::transaction::Watched;
 use super::{Connection, Session, internal};
-use crate::server::Host;
 use crate::server::request::Request;
 
-impl<S: Host> Connection<S> {
+impl Connection {
     /// Returns whether the request may run. Otherwise it has its error reply.
     pub(super) async fn admit_index_change(
         &mut self,
@@ -43,7 +42,7 @@ impl<S: Host> Connection<S> {
     }
 }
 
-impl<S: Host> Session<S> {
+impl Session {
     /// The reply to a request that has been applied without an error.
     pub(super) async fn finish_index_change(&mut self, request: &Request) -> Reply {
         if !deletes(request) {

@@ -9,9 +9,8 @@ use tokio::time::Instant;
 
 use super::read_checks::{ReadAttempts, failed};
 use super::reads::INLINE_READS_MAX;
+use super::{Connection, Session};
 use crate::node::Reading;
-use crate::server::Host;
-use crate::server::connection::{Connection, Session};
 use crate::server::proposed::BatchError;
 use crate::server::replies::{BATCH_BYTES_MAX, OWN_BYTES};
 use crate::server::request::Request;
@@ -45,7 +44,7 @@ enum Inline {
     Deferred,
 }
 
-impl<S: Host> Connection<S> {
+impl Connection {
     pub(super) fn may_read_inline(&self, requests: &[Request]) -> bool {
         let quick = |request: &Request| {
             request.spec.is_range_read()
@@ -219,7 +218,7 @@ impl<S: Host> Connection<S> {
     }
 }
 
-impl<S: Host> Session<S> {
+impl Session {
     /// Records the statistics of inline reads.
     fn note(&self, requests: &[Request], ran: &Ran, started: Instant) -> Answered {
         let done = &requests[..ran.requests];

@@ -36,8 +36,7 @@ use std::time::Duration;
 
 use futures_util::FutureExt as _;
 use kvd_core::command::session::effect::ReplyMode;
-use kvd_core::resp;
-use kvd_core::resp::{Reply, RequestParser};
+use kvd_core::resp::{self, Reply, RequestParser};
 use tokio::runtime::Handle;
 use tokio::sync::broadcast;
 
@@ -46,12 +45,11 @@ pub(super) use self::affinity::LastClient;
 use self::batch::Batch;
 pub(super) use self::session::Session;
 use self::socket::{Disconnected, Socket};
-use crate::env;
-use crate::env::{BoxFuture, Stream};
+use super::Shared;
+use super::clients::ClientEntry;
+use super::lobby::EarlyInput;
+use crate::env::{self, BoxFuture, Stream};
 use crate::push::Overflow;
-use crate::server::clients::ClientEntry;
-use crate::server::lobby::EarlyInput;
-use crate::server::{Host, Shared};
 
 /// When the server stops, requests that are already on their way get this long to arrive.
 const STOP_GRACE: Duration = Duration::from_millis(100);
@@ -61,8 +59,8 @@ const STOP_GRACE: Duration = Duration::from_millis(100);
 const HALF_CLOSE_GRACE: Duration = Duration::from_secs(1);
 
 /// A client's socket, with the requests and replies in transit.
-pub(super) struct Connection<S: Host> {
-    session: Session<S>,
+pub(super) struct Connection {
+    session: Session,
     settings_changes: u64,
     socket: Socket,
     parser: RequestParser,
@@ -80,8 +78,8 @@ enum Event {
     Stop,
 }
 
-impl<S: Host> Connection<S> {
-    pub(super) fn new(shared: Arc<Shared<S>>, stream: Stream, entry: Arc<ClientEntry>) -> Self {
+impl Connection {
+    pub(super) fn new(shared: Arc<Shared>, stream: Stream, entry: Arc<ClientEntry>) -> Self {
         let settings_changes = shared.settings_changes.load(SeqCst);
         let is_tls = stream.is_tls();
         Connection {

@@ -8,11 +8,11 @@ use kvd_core::command::{Flags, Role};
 use super::Connection;
 use super::socket::Disconnected;
 use crate::node::ReadLevel;
+use crate::server::Shared;
 use crate::server::request::Request;
-use crate::server::{Host, Shared};
 use crate::{env, scripting};
 
-impl<S: Host> Connection<S> {
+impl Connection {
     /// Waits while a pause holds this command. Returns false if the connection is to close.
     pub(super) async fn wait_for_pause(&mut self, request: &Request) -> Result<bool, Disconnected> {
         let (shared, spec) = (self.session.shared.clone(), request.spec);
@@ -46,7 +46,7 @@ impl<S: Host> Connection<S> {
 }
 
 /// Whether CLIENT PAUSE WRITE holds a request. The exceptions are those of Redis.
-async fn counts_as_write<S: Host>(shared: &Shared<S>, request: &Request, after: u64) -> bool {
+async fn counts_as_write(shared: &Shared, request: &Request, after: u64) -> bool {
     let spec = request.spec;
     match spec.script_operation() {
         Some(ScriptOperation::LoadScript) => false,
@@ -59,11 +59,7 @@ async fn counts_as_write<S: Host>(shared: &Shared<S>, request: &Request, after: 
     }
 }
 
-async fn declares_no_writes<S: Host>(
-    shared: &Shared<S>,
-    request: &Request,
-    after: u64,
-) -> Option<bool> {
+async fn declares_no_writes(shared: &Shared, request: &Request, after: u64) -> Option<bool> {
     let reading = shared.host.read(ReadLevel::Local, after).await.ok()?;
     let (operation, source) = (request.spec.script_operation()?, request.args[1].to_vec());
     let look_up =

@@ -3,21 +3,18 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;
 
-use kvd_core::command;
 use kvd_core::command::replicated::acl::Denial;
-use kvd_core::command::{Flags, Role, Spec};
+use kvd_core::command::{self, Flags, Role, Spec};
 use kvd_core::resp::Reply;
 
-use super::Connection;
 use super::blocking::ARRIVAL_GRACE;
 use super::socket::Disconnected;
 use super::transaction::Transaction;
+use super::{Connection, Session};
 use crate::access::{Caller, Context};
 use crate::node::ReadLevel;
 use crate::outcome;
-use crate::server::Host;
 use crate::server::blocked::Recheck;
-use crate::server::connection::Session;
 use crate::server::host::Condition;
 use crate::server::request::Request;
 
@@ -25,7 +22,7 @@ fn not_authenticated() -> Reply {
     Reply::error("NOAUTH Authentication required.")
 }
 
-impl<S: Host> Connection<S> {
+impl Connection {
     /// Checks an admitted request again, once the users are as current as it needs them. Returns
     /// whether it may run.
     pub(super) async fn readmit(&mut self, request: &mut Request) -> Result<bool, Disconnected> {
@@ -87,7 +84,7 @@ impl<S: Host> Connection<S> {
     }
 }
 
-impl<S: Host> Session<S> {
+impl Session {
     /// Checks a request that has just arrived.
     pub(super) fn check_permissions(&self, spec: &Spec, args: &[&[u8]]) -> Result<(), Reply> {
         if !self.is_authenticated() && !spec.has(Flags::NO_AUTH) {

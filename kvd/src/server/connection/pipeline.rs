@@ -12,9 +12,8 @@ use super::batch::Batch;
 use super::slots::Hold;
 use super::socket::Disconnected;
 use super::transaction::Transaction;
+use super::{Connection, Session};
 use crate::node::ReadLevel;
-use crate::server::Host;
-use crate::server::connection::{Connection, Session};
 use crate::server::request::{Args, Ranges, Request};
 
 /// The item at the front of the input.
@@ -25,7 +24,7 @@ enum Next {
     Http,
 }
 
-impl<S: Host> Connection<S> {
+impl Connection {
     /// Executes all complete requests in the input. Returns how many bytes the next one lacks.
     pub(super) async fn process_input(&mut self) -> Result<usize, Disconnected> {
         loop {
@@ -270,7 +269,7 @@ impl<S: Host> Connection<S> {
     }
 }
 
-impl<S: Host> Session<S> {
+impl Session {
     fn finish_session(&mut self, request: &Request, failed: bool, took: Duration) {
         self.report_state(request.spec.name);
         let metrics = &self.shared.metrics;

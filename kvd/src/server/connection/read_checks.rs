@@ -7,11 +7,11 @@ use kvd_core::{keyspace, storage};
 
 use super::{Session, internal};
 use crate::node::{ReadLevel, Reading};
+use crate::server::Shared;
 use crate::server::host::Condition;
 use crate::server::proposed::BatchError;
 use crate::server::request::Request;
 use crate::server::worker_reads::{Permit, Turn};
-use crate::server::{Host, Shared};
 
 /// How often a read that finds expired keys advances replicated time and retries.
 const TICKS_MAX: usize = 4;
@@ -42,7 +42,7 @@ impl ReadAttempts {
     }
 }
 
-impl<S: Host> Session<S> {
+impl Session {
     /// The view for the next attempt, in which this shard serves all `requests`. With
     /// `needs_permit`, it comes with the right to execute them on a worker.
     ///
@@ -80,7 +80,7 @@ impl<S: Host> Session<S> {
     }
 }
 
-impl<S: Host> Shared<S> {
+impl Shared {
     /// Reports a failure of the engine, which stops the node, and returns the client's reply.
     pub(in crate::server) fn read_failed(&self, error: &storage::Error) -> Reply {
         self.host.engine_failed(error);
@@ -89,7 +89,7 @@ impl<S: Host> Shared<S> {
 }
 
 /// Waits for the right to execute these reads on a worker.
-async fn permit_for<S: Host>(shared: &Shared<S>, requests: &[Request]) -> Permit {
+async fn permit_for(shared: &Shared, requests: &[Request]) -> Permit {
     let runs_script = |request: &Request| {
         request.spec.has(Flags::INTERPRETED) && !request.spec.has(Flags::ALLOW_BUSY)
     };

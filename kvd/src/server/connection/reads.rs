@@ -20,18 +20,18 @@ use super::read_checks::{ReadAttempts, failed};
 use super::slots::Hold;
 use super::socket::Disconnected;
 use super::transaction::Watched;
+use super::{Connection, Session};
 use crate::access::Caller;
 use crate::node::{ReadLevel, Reading};
 use crate::push::ScriptReads;
 use crate::raft::entry::{GroupBuilder, Rule};
 use crate::scripting::ScriptContext;
-use crate::server::connection::{Connection, Session};
+use crate::server::Shared;
 use crate::server::host::Condition;
 use crate::server::proposed::BatchError;
 use crate::server::replies::{Collector, HeldReply, OWN_BYTES};
 use crate::server::request::Request;
 use crate::server::worker_reads::Permit;
-use crate::server::{Host, Shared};
 use crate::{env, scripting};
 
 /// A pipeline whose scripts and queries have run for this long gives up its view and its permit.
@@ -50,7 +50,7 @@ enum Mode {
     Pipeline { needs_worker: bool },
 }
 
-impl<S: Host> Connection<S> {
+impl Connection {
     pub(super) async fn execute_reads(&mut self, batch: Batch) -> Result<(), Disconnected> {
         let (mut requests, mut order) = (batch.requests, batch.order);
         let started = Instant::now();
@@ -105,7 +105,7 @@ impl<S: Host> Connection<S> {
     }
 }
 
-impl<S: Host> Session<S> {
+impl Session {
     pub(super) fn read_level(&self) -> ReadLevel {
         if self.readonly {
             ReadLevel::Local
@@ -311,7 +311,7 @@ fn run_reads(
     reading: &Reading,
     requests: &[Request],
     watched: &Watched,
-    shared: &Shared<impl Host>,
+    shared: &Shared,
     ReadOptions {
         caller,
         seed,

@@ -3,11 +3,11 @@
 use kvd_core::keyspace;
 use kvd_core::resp::Reply;
 
+use super::Session;
 use crate::node::{ReadLevel, RedirectMode};
-use crate::server::connection::Session;
+use crate::server::cluster;
 use crate::server::host::MemberPort;
 use crate::server::request::Request;
-use crate::server::{Host, cluster};
 
 /// The target of a redirect.
 pub(super) struct Redirect {
@@ -16,7 +16,7 @@ pub(super) struct Redirect {
     whole: bool,
 }
 
-impl<S: Host> Session<S> {
+impl Session {
     /// The leader, if it is another node and this client is to be redirected.
     pub(super) fn redirect_target(&self) -> Option<Redirect> {
         let redirects = match self.settings.follower_writes {

@@ -12,13 +12,13 @@ use super::sync::SyncSettings;
 use super::transaction::{Transaction, Watched};
 use crate::access::Login;
 use crate::config::Values;
+use crate::server::Shared;
 use crate::server::clients::ClientEntry;
 use crate::server::handlers::{OpenBackup, Subscriptions, TrackingState};
-use crate::server::{Host, Shared};
 
 /// A client's state without its socket. A handler on it returns a reply and cannot reach the socket.
-pub(in crate::server) struct Session<S: Host> {
-    pub(in crate::server) shared: Arc<Shared<S>>,
+pub(in crate::server) struct Session {
+    pub(in crate::server) shared: Arc<Shared>,
     /// A copy of the settings, refreshed whenever input arrives.
     pub(in crate::server) settings: Arc<Values>,
     pub(in crate::server) entry: Arc<ClientEntry>,
@@ -49,8 +49,8 @@ pub(in crate::server) struct Session<S: Host> {
     pub(in crate::server) closing: bool,
 }
 
-impl<S: Host> Session<S> {
-    pub(super) fn new(shared: Arc<Shared<S>>, entry: Arc<ClientEntry>, is_tls: bool) -> Self {
+impl Session {
+    pub(super) fn new(shared: Arc<Shared>, entry: Arc<ClientEntry>, is_tls: bool) -> Self {
         entry.info().is_tls = is_tls;
         shared.access().notice_pause();
         Session {

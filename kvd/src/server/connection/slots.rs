@@ -15,7 +15,6 @@ use tokio::time::{Instant, sleep, timeout_at};
 use super::Session;
 use super::batch::resolve;
 use crate::routing::{Table, still_checking};
-use crate::server::Host;
 use crate::server::request::Request;
 
 /// The longest pause before a misplaced request is tried again, in milliseconds.
@@ -40,7 +39,7 @@ impl Hold {
 
 type Need = (&'static Spec, Result<SlotUse, Reply>);
 
-impl<S: Host> Session<S> {
+impl Session {
     /// Waits while a move or the check at a start holds any of the requests. Then returns the reply of
     /// each that is not to be executed here.
     async fn place(&self, needs: &[Need], hold: &mut Hold) -> Vec<Option<Reply>> {

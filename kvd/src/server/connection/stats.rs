@@ -7,11 +7,10 @@ use kvd_core::resp::Reply;
 use tokio::time::Instant;
 
 use super::transaction::Transaction;
-use crate::server::Host;
-use crate::server::connection::{Connection, Session};
+use super::{Connection, Session};
 use crate::server::request::Request;
 
-impl<S: Host> Connection<S> {
+impl Connection {
     /// Updates CLIENT LIST for a command that may take long.
     pub(super) fn report_running(&self, request: &Request) {
         self.socket.report_buffers();
@@ -21,7 +20,7 @@ impl<S: Host> Connection<S> {
     }
 }
 
-impl<S: Host> Session<S> {
+impl Session {
     /// Records requests that executed together, each with an equal share of the time.
     pub(super) fn count(&self, requests: &[Request], replies: &[Reply], started: Instant) {
         let failed = |n: usize| replies.get(n).is_some_and(Reply::is_error);

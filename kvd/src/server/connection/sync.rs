@@ -3,15 +3,13 @@
 use std::pin::pin;
 use std::time::Duration;
 
-use kvd_core::command::session::sync;
-use kvd_core::command::session::sync::SyncOption;
+use kvd_core::command::session::sync::{self, SyncOption};
 use kvd_core::rdb::export;
 use kvd_core::resp::Reply;
 use tokio::time::timeout;
 
 use super::socket::Disconnected;
 use super::{Connection, HALF_CLOSE_GRACE};
-use crate::server::Host;
 use crate::server::download::Download;
 
 /// While the file is written, the client gets a newline this often, so that it does not time out.
@@ -43,7 +41,7 @@ impl SyncSettings {
     }
 }
 
-impl<S: Host> Connection<S> {
+impl Connection {
     /// Returns a reply only if there is no file to send.
     pub(super) async fn sync(&mut self) -> Option<Reply> {
         if !self.session.sync.rdb_only {

@@ -8,19 +8,18 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
-use kvd_core::command;
 use kvd_core::command::{Action, Effect, Flags, Spec};
-use kvd_core::keyspace::{self, Db, KEY_BYTES_MAX};
+use kvd_core::keyspace::{Db, KEY_BYTES_MAX};
 use kvd_core::pubsub::Family;
 use kvd_core::resp::{Protocol, Reply};
+use kvd_core::{command, keyspace};
 use tokio::time::Instant;
 
 use super::read_checks::{ReadAttempts, failed};
 use super::slots::Hold;
+use super::{Connection, Session, internal};
 use crate::env;
 use crate::node::{ReadLevel, Reading};
-use crate::server::Host;
-use crate::server::connection::{Connection, Session, internal};
 use crate::server::proposed::BatchError;
 use crate::server::request::Request;
 
@@ -75,7 +74,7 @@ impl Transaction {
     }
 }
 
-impl<S: Host> Connection<S> {
+impl Connection {
     pub(super) async fn exec(&mut self) -> Reply {
         let Some(transaction) = self.session.transaction.take() else {
             return Reply::error("ERR EXEC without MULTI");
@@ -183,7 +182,7 @@ impl<S: Host> Connection<S> {
     }
 }
 
-impl<S: Host> Session<S> {
+impl Session {
     pub(crate) fn multi(&mut self) -> Reply {
         if self.transaction.is_some() {
             return Reply::error("ERR MULTI calls can not be nested");

@@ -1,7 +1,6 @@
 //! Executes requests that include a write by proposing them as one command batch.
 
-use kvd_core::command;
-use kvd_core::command::Flags;
+use kvd_core::command::{self, Flags};
 use kvd_core::keyspace::Db;
 use kvd_core::level::DATA_TYPES_LEVEL;
 use kvd_core::resp::Reply;
@@ -11,10 +10,9 @@ use super::batch::{Batch, resolve};
 use super::slots::Hold;
 use super::socket::Disconnected;
 use super::transaction::Watched;
+use super::{Connection, Session, internal};
 use crate::raft::apply::scripts::rehearsal::has_scripts;
 use crate::raft::entry::{Group, GroupBuilder, Rule};
-use crate::server::Host;
-use crate::server::connection::{Connection, Session, internal};
 use crate::server::host::Condition;
 use crate::server::proposed::{BatchError, Extent, Proposed};
 use crate::server::request::Request;
@@ -26,7 +24,7 @@ enum Division {
     Forbidden,
 }
 
-impl<S: Host> Connection<S> {
+impl Connection {
     pub(super) async fn execute_writes(&mut self, mut batch: Batch) -> Result<(), Disconnected> {
         let (requests, started, mut hold) = (&mut batch.requests, Instant::now(), Hold::default());
         let mut replies = loop {
@@ -85,7 +83,7 @@ impl<S: Host> Connection<S> {
     }
 }
 
-impl<S: Host> Session<S> {
+impl Session {
     /// Returns one reply per request.
     pub(super) async fn propose<'r>(
         &mut self,

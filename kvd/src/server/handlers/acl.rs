@@ -5,18 +5,16 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;
 
 use bytes::Bytes;
-use kvd_core::command::replicated::acl;
-use kvd_core::command::replicated::acl::{AclRequest, Change, DEFAULT_USER, User};
+use kvd_core::command::replicated::acl::{self, AclRequest, Change, DEFAULT_USER, User};
 use kvd_core::resp::Reply;
 
 use crate::env;
 use crate::raft::entry::{GroupBuilder, Rule};
-use crate::server::Host;
 use crate::server::connection::{Session, internal};
 use crate::server::host::Condition;
 use crate::server::proposed::Proposed;
 
-impl<S: Host> Session<S> {
+impl Session {
     pub(super) async fn acl(&mut self, request: AclRequest) -> Reply {
         let redis = self.shared.redis();
         match request {

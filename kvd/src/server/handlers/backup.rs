@@ -6,7 +6,6 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use kvd_core::command::session::effect::Backup;
 use kvd_core::resp::Reply;
 
-use crate::server::Host;
 use crate::server::connection::{Session, internal};
 use crate::server::download::Download;
 
@@ -31,7 +30,7 @@ impl Drop for BackupLock {
     }
 }
 
-impl<S: Host> Session<S> {
+impl Session {
     pub(super) async fn backup(&mut self, what: Backup) -> Reply {
         match what {
             Backup::Open => self.open_backup().await,

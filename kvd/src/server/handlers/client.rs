@@ -5,11 +5,10 @@ use kvd_core::command::replicated::acl;
 use kvd_core::command::session::effect::{Client, KillFilter, LibraryInfo};
 use kvd_core::resp::Reply;
 
-use crate::server::Host;
 use crate::server::clients::ClientEntry;
 use crate::server::connection::Session;
 
-impl<S: Host> Session<S> {
+impl Session {
     pub(super) fn client(&mut self, client: Client) -> Reply {
         let mut info = self.entry.info();
         match client {

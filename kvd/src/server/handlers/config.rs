@@ -8,7 +8,6 @@ use kvd_core::keyspace::DATABASES;
 use kvd_core::resp::{Reply, glob};
 
 use crate::config::{InertParameters, Setting, Values};
-use crate::server::Host;
 use crate::server::connection::Session;
 use crate::tls::Credentials;
 
@@ -24,7 +23,7 @@ struct ConfigChange {
     tls_name: Option<&'static str>,
 }
 
-impl<S: Host> Session<S> {
+impl Session {
     pub(super) async fn config(&mut self, config: Config) -> Reply {
         match config {
             Config::Get(patterns) => get(&self.shared.settings(), &patterns),

@@ -4,10 +4,9 @@ use kvd_core::command::Spec;
 use kvd_core::command::session::effect::{Latency, SlowLog};
 use kvd_core::resp::Reply;
 
-use crate::server::Host;
 use crate::server::connection::Session;
 
-impl<S: Host> Session<S> {
+impl Session {
     pub(super) fn slow_log(&self, what: SlowLog) -> Reply {
         let slow_log = &self.shared.slow_log;
         match what {

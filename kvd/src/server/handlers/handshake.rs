@@ -7,11 +7,10 @@ use kvd_core::resp::{Protocol, Reply};
 
 use crate::access::{Caller, Context, Login};
 use crate::node::Role;
-use crate::server::Host;
 use crate::server::connection::Session;
 use crate::server::listener::is_loopback;
 
-impl<S: Host> Session<S> {
+impl Session {
     /// The first step of HELLO. The error is its reply.
     pub(crate) async fn authenticate_hello(&mut self, hello: &Hello) -> Result<(), Reply> {
         if let Some(credentials) = &hello.auth {

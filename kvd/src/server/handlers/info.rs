@@ -2,14 +2,14 @@
 
 use kvd_core::resp::Reply;
 
+use crate::server::cluster;
 use crate::server::connection::Session;
 use crate::server::info::Info;
-use crate::server::{Host, cluster};
 
 /// The sections that a bare INFO leaves out.
 const ON_REQUEST: [&str; 2] = ["commandstats", "latencystats"];
 
-impl<S: Host> Session<S> {
+impl Session {
     pub(super) async fn info(&mut self, sections: &[String]) -> Reply {
         let named = |name: &str| sections.iter().any(|section| section == name);
         let all = named("all") || named("everything");

@@ -23,13 +23,13 @@ use kvd_core::resp::Reply;
 pub(super) use self::backup::OpenBackup;
 pub(super) use self::subscriptions::Subscriptions;
 pub(super) use self::tracking::TrackingState;
+use super::cluster;
+use super::connection::{Session, internal};
+use super::host::Admin;
 use crate::node::JoinRequest;
 use crate::scripting::pubsub_reply;
-use crate::server::connection::{Session, internal};
-use crate::server::host::Admin;
-use crate::server::{Host, cluster};
 
-impl<S: Host> Session<S> {
+impl Session {
     /// Performs a session command that needs nothing but its reply written.
     pub(super) async fn handle(&mut self, action: Action) -> Reply {
         let host = &self.shared.host;

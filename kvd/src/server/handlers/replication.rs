@@ -11,17 +11,17 @@ use tokio::time::{Instant, sleep, timeout};
 use crate::node::{JoinRequest, ReadLevel, Role, Status};
 use crate::routing::Table;
 use crate::server::clients::unblocked_error;
+use crate::server::cluster;
 use crate::server::connection::{Session, internal};
 use crate::server::host::Admin;
 use crate::server::topology::Topology;
-use crate::server::{Host, cluster};
 
 const SIGHTING_POLL: Duration = Duration::from_millis(2);
 
-impl<S: Host> Session<S> {
+impl Session {
     /// WAIT, which CLIENT UNBLOCK can end.
     pub(super) async fn wait(&mut self, replicas: u64, timeout: Option<Duration>) -> Reply {
-        let (host, index) = (&self.shared.host, self.last_write);
+        let (host, index) = (&*self.shared.host, self.last_write);
         let count = |patience| {
             host.administer(Admin::CountReplicas {
                 index,
@@ -105,7 +105,7 @@ impl<S: Host> Session<S> {
 
     /// `status` with each member's client address for this connection.
     pub(super) fn localize(&self, status: Status) -> Status {
-        cluster::for_transport(&self.shared.host, status, self.is_tls)
+        cluster::for_transport(&*self.shared.host, status, self.is_tls)
     }
 
     /// The status that clients see. In standalone mode every node accepts writes, so each appears

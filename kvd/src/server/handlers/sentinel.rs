@@ -8,7 +8,6 @@ use kvd_core::resp::Reply;
 use tokio::time::{Instant, sleep};
 
 use crate::node::{MemberStatus, Status};
-use crate::server::Host;
 use crate::server::cluster::node_name;
 use crate::server::connection::Session;
 use crate::server::host::Admin;
@@ -18,7 +17,7 @@ use crate::server::sentinel::{Audience, POLL, View};
 /// client should ask another node.
 const WAIT_TIMEOUTS: u32 = 6;
 
-impl<S: Host> Session<S> {
+impl Session {
     pub(super) async fn sentinel(&self, request: Request) -> Reply {
         if self.shared.routing.shared().is_some() {
             return Reply::error(
@@ -81,7 +80,7 @@ impl<S: Host> Session<S> {
     /// The status with a live leader or, after a wait, with none. The latter is not an error,
     /// because some clients do not try their next Sentinel after an error reply.
     async fn status_after_election(&self) -> Status {
-        let (host, values) = (&self.shared.host, &self.settings);
+        let (host, values) = (&*self.shared.host, &self.settings);
         // A client asks once for each of its connections, so a node that is cut off answers at once.
         let wait = match self.shared.is_cut_off.load(SeqCst) {
             true => Duration::ZERO,

@@ -5,12 +5,11 @@ use kvd_core::keyspace::SlotRange;
 use kvd_core::resp::Reply;
 use kvd_core::shards::{Shard, ShardState};
 
-use crate::server::Host;
 use crate::server::cluster::node_name;
 use crate::server::connection::Session;
 use crate::server::host::Admin;
 
-impl<S: Host> Session<S> {
+impl Session {
     pub(super) async fn set_slot(&self, slot: u16, form: SetSlot) -> Reply {
         let host = &self.shared.host;
         let mut checked = self.check_set_slot(slot, &form);

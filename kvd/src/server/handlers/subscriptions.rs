@@ -11,7 +11,6 @@ use kvd_core::pubsub::{Family, Message};
 use kvd_core::resp::{Protocol, Reply};
 
 use crate::push::{Overflow, Push, Topics};
-use crate::server::Host;
 use crate::server::connection::Session;
 use crate::server::request::Request;
 
@@ -81,7 +80,7 @@ fn word(family: Family, begins: bool) -> &'static str {
     }
 }
 
-impl<S: Host> Session<S> {
+impl Session {
     /// Takes the pending push messages, as the client is to see them. Fails if the inbox has
     /// overflowed.
     pub(crate) fn pending_pushes(&mut self) -> Result<impl Iterator<Item = Reply>, Overflow> {

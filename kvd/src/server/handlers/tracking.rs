@@ -3,14 +3,12 @@
 use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
-use kvd_core::command::session::effect;
-use kvd_core::command::session::effect::TrackingOptions;
+use kvd_core::command::session::effect::{self, TrackingOptions};
 use kvd_core::command::{Flags, Spec};
 use kvd_core::level::DATA_TYPES_LEVEL;
 use kvd_core::resp::Reply;
 
 use crate::push::{Inbox, Probe, Reader, ScriptReads, Tracking};
-use crate::server::Host;
 use crate::server::clients::TrackingInfo;
 use crate::server::connection::Session;
 use crate::server::host::Condition;
@@ -134,7 +132,7 @@ fn shown(prefix: &Bytes) -> String {
     String::from_utf8_lossy(prefix).replace(['\r', '\n'], " ")
 }
 
-impl<S: Host> Session<S> {
+impl Session {
     pub(crate) async fn client_tracking(&mut self, what: effect::Caching) -> Reply {
         match what {
             effect::Caching::Begin(options) => self.track(options).await,

@@ -4,9 +4,9 @@ use kvd_core::keyspace::View;
 use kvd_core::resp::Reply;
 
 use super::usage::Usage;
-use crate::server::{Host, Shared};
+use crate::server::Shared;
 
-impl<S: Host> Shared<S> {
+impl Shared {
     /// As in INFO, allocated memory is the resident size.
     pub(crate) async fn memory_stats(&self) -> Reply {
         let keys = self.read_locally(count_keys).await;

@@ -17,7 +17,7 @@ use kvd_core::pubsub::Family;
 use self::usage::{Usage, human};
 use super::clients::ClientEntry;
 use super::host::InfoSection;
-use super::{Host, RespServer, Shared, cluster};
+use super::{RespServer, Shared, cluster};
 use crate::env;
 use crate::metrics::status::Gauges;
 use crate::metrics::{LOG_LINES_DROPPED, line};
@@ -26,8 +26,8 @@ use crate::node::{ReadLevel, Status};
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The text of one INFO reply, while it is built.
-pub(super) struct Info<'a, S> {
-    shared: &'a Shared<S>,
+pub(super) struct Info<'a> {
+    shared: &'a Shared,
     status: Status,
     port: i64,
     mode: &'static str,
@@ -37,9 +37,9 @@ pub(super) struct Info<'a, S> {
     out: String,
 }
 
-impl<'a, S: Host> Info<'a, S> {
+impl<'a> Info<'a> {
     /// `status` and `port` are as the asking client is to see them.
-    pub(super) fn new(shared: &'a Shared<S>, status: Status, port: i64) -> Self {
+    pub(super) fn new(shared: &'a Shared, status: Status, port: i64) -> Self {
         Info {
             shared,
             status,
@@ -274,7 +274,7 @@ impl<'a, S: Host> Info<'a, S> {
     }
 }
 
-impl<S: Host> RespServer<S> {
+impl RespServer {
     /// All sections of INFO.
     pub(crate) async fn info(&self) -> String {
         let shared = &self.shared;
@@ -285,7 +285,7 @@ impl<S: Host> RespServer<S> {
     }
 }
 
-impl<S: Host> Shared<S> {
+impl Shared {
     /// Keeps the figures current that the cluster's status shows of this node. The Raft thread
     /// answers for it, and must not read the engine.
     pub(super) async fn sample_gauges(self: Arc<Self>) {

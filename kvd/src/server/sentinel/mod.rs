@@ -20,10 +20,10 @@ use tokio::time::{Instant, sleep};
 use self::events::Event;
 use self::view::Health;
 pub(super) use self::view::View;
+use super::Shared;
 use super::clients::ClientEntry;
 use super::cluster::for_transport;
 use super::host::MemberPort;
-use super::{Host, Shared};
 use crate::node::Status;
 use crate::push::Topics;
 use crate::raft::NodeId;
@@ -65,7 +65,7 @@ impl Sentinel {
     }
 }
 
-impl<S: Host> Shared<S> {
+impl Shared {
     /// Announces a new leader, or its loss, at once.
     pub(super) async fn watch_leader(self: Arc<Self>) {
         let mut known = None;
@@ -127,7 +127,7 @@ impl<S: Host> Shared<S> {
             Audience::SentinelPort => values.sentinel_names_tls(),
             _ => audience == Audience::Tls,
         };
-        let status = for_transport(&self.host, status, tls);
+        let status = for_transport(&*self.host, status, tls);
         let health = self.sentinel.health().clone();
         View::new(&status, &health, &values, |peer| match audience {
             Audience::SentinelPort => self.host.addr(MemberPort::Sentinel { of: peer }),

@@ -2,6 +2,7 @@
 
 use std::collections::VecDeque;
 
+use async_trait::async_trait;
 use kvd_core::command::{self, Call};
 use kvd_core::keyspace::{Limits, Txn};
 use kvd_core::level::FIRST_LEVEL;
@@ -128,6 +129,7 @@ impl Fake {
     }
 }
 
+#[async_trait]
 impl Host for Fake {
     fn parts(&self) -> HostParts {
         HostParts {
@@ -140,8 +142,8 @@ impl Host for Fake {
         }
     }
 
-    fn propose(&self, group: Group) -> impl Future<Output = Proposed> + Send {
-        Proposed::of(group, |group| self.write(group))
+    async fn propose(&self, group: Group) -> Proposed {
+        Proposed::of(group, |group| self.write(group)).await
     }
 
     async fn read(&self, _: ReadLevel, _: u64) -> Result<Reading, Reply> {

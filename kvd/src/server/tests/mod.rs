@@ -43,7 +43,7 @@ impl Net for NoNet {
 /// A server on a fake node.
 struct World {
     fake: Fake,
-    server: RespServer<Fake>,
+    server: RespServer,
 }
 
 impl World {
