@@ -13,8 +13,10 @@ use std::time::Duration;
 use kvd_core::command::session::effect::ClientKind;
 use tokio::time::{sleep, timeout};
 
-use super::Shared;
-use super::host::Condition;
+use super::clients::Clients;
+use super::host::{Condition, Host};
+use super::settings::LiveSettings;
+use crate::routing::Routing;
 
 /// How often the node's status is checked for a leader.
 const POLL: Duration = Duration::from_millis(50);
@@ -28,7 +30,7 @@ const DISCONNECT_TIMEOUTS_MIN: u32 = 6;
 
 /// Whether a connection depends on a cluster that the node cannot reach.
 #[derive(Default)]
-pub(super) struct Reliance {
+pub(crate) struct Reliance {
     /// Its last read or write needed the leader.
     uses_leader: AtomicBool,
     /// It was open when the node lost contact, and closes as soon as it needs the leader.
@@ -45,15 +47,44 @@ impl Reliance {
     }
 }
 
-impl Shared {
+/// Watches the node's contact with its cluster.
+pub(crate) struct CutOff {
+    host: Arc<dyn Host>,
+    settings: Arc<LiveSettings>,
+    routing: Arc<Routing>,
+    clients: Arc<Clients>,
+    is_cut_off: AtomicBool,
+}
+
+impl CutOff {
+    pub(crate) fn new(
+        host: Arc<dyn Host>,
+        settings: Arc<LiveSettings>,
+        routing: Arc<Routing>,
+        clients: Arc<Clients>,
+    ) -> Self {
+        CutOff {
+            is_cut_off: AtomicBool::new(false),
+            host,
+            settings,
+            routing,
+            clients,
+        }
+    }
+
+    /// Whether the node has been without a quorum for longer than an election takes.
+    pub(super) fn is_cut_off(&self) -> bool {
+        self.is_cut_off.load(SeqCst)
+    }
+
     pub(super) async fn watch_quorum(self: Arc<Self>) {
-        // Clients with lower ids connected while there was a leader.
-        let mut first_later_id = 0;
-        while !self.is_stopping() {
-            let next_id = self.next_id.load(SeqCst);
+        // Clients up to this id connected while there was a leader.
+        let mut last_early_id = 0;
+        while !self.clients.is_stopping() {
+            let last_id = self.clients.last_id();
             match self.host.status().leader {
-                Some(_) => first_later_id = next_id,
-                None => self.ride_out_quorum_loss(first_later_id).await,
+                Some(_) => last_early_id = last_id,
+                None => self.ride_out_quorum_loss(last_early_id).await,
             }
             self.ride_out_hang().await;
             self.close_forsaken_subscribers();
@@ -65,7 +96,7 @@ impl Shared {
     async fn ride_out_hang(&self) {
         let sidelined = || self.host.hang().filter(|hang| hang.sidelined);
         if sidelined().is_some_and(|hang| hang.has_blocked_for(self.disconnect_after())) {
-            self.strand_clients(self.next_id.load(SeqCst), "this node's disk hangs");
+            self.strand_clients(self.clients.last_id(), "this node's disk hangs");
             while sidelined().is_some() {
                 sleep(POLL).await;
             }
@@ -74,7 +105,7 @@ impl Shared {
     }
 
     fn disconnect_after(&self) -> Duration {
-        let values = self.settings();
+        let values = self.settings.get();
         (values.hold / 5 * 3).max(DISCONNECT_TIMEOUTS_MIN * values.election_timeout)
     }
 
@@ -82,7 +113,7 @@ impl Shared {
     fn close_forsaken_subscribers(&self) {
         let table = self.routing.shared();
         if table.is_some_and(|it| it.state.is_removed() || it.is_replaced) {
-            for client in self.clients().values() {
+            for client in self.clients.all().values() {
                 if client.kind() == ClientKind::PubSub {
                     client.kill();
                 }
@@ -91,8 +122,8 @@ impl Shared {
     }
 
     /// Returns when the node has a quorum again.
-    async fn ride_out_quorum_loss(&self, first_later_id: u64) {
-        let cut_off_after = CUT_OFF_TIMEOUTS * self.settings().election_timeout;
+    async fn ride_out_quorum_loss(&self, last_early_id: u64) {
+        let cut_off_after = CUT_OFF_TIMEOUTS * self.settings.get().election_timeout;
         // A leader without a majority is heard now and then, so only a confirmed one counts.
         let mut quorum = std::pin::pin!(self.host.ensure(Condition::Quorum));
         if timeout(cut_off_after, &mut quorum).await.is_ok() {
@@ -101,7 +132,7 @@ impl Shared {
         self.is_cut_off.store(true, SeqCst);
         let waited = timeout(self.disconnect_after() - cut_off_after, &mut quorum).await;
         if waited.is_err() {
-            self.strand_clients(first_later_id, "this node reaches no majority");
+            self.strand_clients(last_early_id, "this node reaches no majority");
             drop(quorum.await);
             self.release_clients();
         }
@@ -109,17 +140,17 @@ impl Shared {
     }
 
     fn release_clients(&self) {
-        for client in self.clients().values() {
+        for client in self.clients.all().values() {
             client.reliance.is_stranded.store(false, SeqCst);
         }
     }
 
-    fn strand_clients(&self, first_later_id: u64, reason: &str) {
-        if !self.settings().disconnect_when_cut_off {
+    fn strand_clients(&self, last_early_id: u64, reason: &str) {
+        if !self.settings.get().disconnect_when_cut_off {
             return;
         }
         let mut closed = 0;
-        for (_, client) in self.clients().range(..first_later_id) {
+        for (_, client) in self.clients.all().range(..=last_early_id) {
             client.reliance.is_stranded.store(true, SeqCst);
             // A subscriber would silently miss the other nodes' messages.
             if client.reliance.must_close() || client.kind() == ClientKind::PubSub {

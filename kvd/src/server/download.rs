@@ -5,14 +5,48 @@ use std::io;
 use std::os::unix::fs::FileExt as _;
 use std::sync::Arc;
 
-use crate::env::{self, Lane};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+
+use crate::env::{self, Env, Lane};
 use crate::raft::snapshot::spool::Spool;
 
 /// The threads that all downloads share.
-pub(super) const THREADS_MAX: usize = 8;
+const THREADS_MAX: usize = 8;
 
 /// The size of one read, and so of a BACKUP READ reply.
 const PIECE_BYTES: u64 = 1 << 20;
+
+pub(crate) struct Downloads {
+    lane: Arc<Lane>,
+    backup: Arc<Semaphore>,
+}
+
+/// A connection's backup.
+pub(crate) struct OpenBackup {
+    pub(super) file: Download,
+    pub(super) _permit: OwnedSemaphorePermit,
+}
+
+impl Downloads {
+    pub(super) fn new(env: &Env) -> Self {
+        Downloads {
+            lane: Arc::new(Lane::new(env.workers.clone(), THREADS_MAX)),
+            backup: Arc::new(Semaphore::new(1)),
+        }
+    }
+
+    pub(super) fn offer(&self, spool: Spool) -> Download {
+        Download {
+            spool: Some(spool),
+            lane: self.lane.clone(),
+        }
+    }
+
+    /// Allows one backup at a time, since each takes as much disk space as the data.
+    pub(super) fn backup_permit(&self) -> Option<OwnedSemaphorePermit> {
+        self.backup.clone().try_acquire_owned().ok()
+    }
+}
 
 /// Dropping it deletes the file. No call on the file runs on the connection's thread.
 pub(super) struct Download {
@@ -22,11 +56,6 @@ pub(super) struct Download {
 }
 
 impl Download {
-    pub(super) fn new(spool: Spool, lane: Arc<Lane>) -> Self {
-        let spool = Some(spool);
-        Download { spool, lane }
-    }
-
     /// The next part of the file, from `offset` on; `None` if reading fails.
     pub(super) async fn read(&self, offset: u64) -> Option<Vec<u8>> {
         let spool = self.spool.as_ref()?;

@@ -5,12 +5,14 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use kvd_core::command::session::shard;
+use kvd_core::level::Redis;
 use kvd_core::pubsub::Message;
 use kvd_core::rdb::export;
 use kvd_core::resp::Reply;
 use kvd_core::storage;
 
 use super::proposed::Proposed;
+use super::settings::LiveSettings;
 use crate::access::Access;
 use crate::config::Values;
 use crate::metrics::Metrics;
@@ -86,6 +88,33 @@ pub trait Host: Send + Sync + 'static {
     fn reconfigure(&self, settings: &Values) -> usize;
     /// The most clients that leave the node enough file descriptors.
     fn client_capacity(&self) -> usize;
+}
+
+impl dyn Host {
+    /// The release of Redis that the cluster follows.
+    pub(super) fn redis(&self) -> Redis {
+        Redis::at(self.feature_level())
+    }
+
+    /// The release that clients are told.
+    pub(super) fn reported_redis(&self, settings: &LiveSettings) -> Redis {
+        self.redis().min(settings.get().redis_version)
+    }
+
+    /// Learns every acknowledged change of the users, unless there is no quorum.
+    pub(super) async fn refresh_users(&self) {
+        drop(self.ensure(Condition::UsersRefreshed).await);
+    }
+
+    /// Reports a failure of the engine, which stops the node, and returns the client's reply.
+    pub(super) fn read_failed(&self, error: &storage::Error) -> Reply {
+        self.engine_failed(error);
+        internal()
+    }
+}
+
+pub(super) fn internal() -> Reply {
+    Reply::error("ERR internal error")
 }
 
 /// What a server takes from its node when it is created.

@@ -15,7 +15,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, SetOnce};
 use tokio::time::{Instant, sleep_until, timeout};
 
 use super::RespServer;
-use super::listener::{Port, accept_clients, resume};
+use super::listener::{Acceptor, Port};
 use crate::config::{NodeConfig, Values};
 use crate::env::{DescriptorBudget, Listener, Stream};
 use crate::tls::Tls;
@@ -39,12 +39,12 @@ pub(crate) struct Lobby {
     users: Vec<Declared>,
     quiet_until: Instant,
     seats: Arc<Semaphore>,
-    server: SetOnce<RespServer>,
+    server: SetOnce<Arc<Acceptor>>,
 }
 
 /// What a client has sent before the server took it over.
 #[derive(Default)]
-pub(super) struct EarlyInput {
+pub(crate) struct EarlyInput {
     /// An AUTH that has had its reply, but has not been executed. Empty if there is none.
     pub(super) login: BytesMut,
     /// The requests after it that have had no reply.
@@ -66,7 +66,10 @@ impl Lobby {
 
     /// Hands all listeners and waiting clients to the server.
     pub(crate) fn open(&self, server: RespServer) {
-        assert!(self.server.set(server).is_ok(), "a node starts once");
+        assert!(
+            self.server.set(server.acceptor).is_ok(),
+            "a node starts once"
+        );
     }
 
     /// Serves one listener until the server stops.
@@ -100,7 +103,7 @@ impl Lobby {
                 },
             }
         };
-        accept_clients(server, listener, tls, is_sentinel).await;
+        server.accept_clients(listener, tls, is_sentinel).await;
     }
 
     async fn hold(
@@ -140,7 +143,7 @@ impl Lobby {
                 return;
             };
         };
-        if let Some(rejected) = resume(server, stream, addr, &port, early) {
+        if let Some(rejected) = server.resume(stream, addr, &port, early) {
             rejected.close().await;
         }
     }

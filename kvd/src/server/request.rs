@@ -3,9 +3,8 @@
 use std::ops::{Index, Range};
 
 use bytes::Bytes;
-use kvd_core::command;
 use kvd_core::command::data::blocking::Blocking;
-use kvd_core::command::{Flags, Role, Spec};
+use kvd_core::command::{self, Flags, Role, Spec};
 use kvd_core::keyspace::{Db, SlotUse};
 use kvd_core::resp::{Protocol, Reply};
 use smallvec::SmallVec;
@@ -21,7 +20,7 @@ pub(super) type Ranges = SmallVec<[Range<u32>; FEW]>;
 
 /// The arguments of a request, starting with the command name.
 #[derive(Clone)]
-pub(super) struct Args {
+pub(crate) struct Args {
     bytes: Bytes,
     ranges: Ranges,
 }
@@ -79,7 +78,7 @@ impl Index<usize> for Args {
 
 /// A command and its arguments.
 #[derive(Clone)]
-pub(super) struct Request {
+pub(crate) struct Request {
     pub(super) spec: &'static Spec,
     pub(super) args: Args,
     /// The database that it executes in.

@@ -4,11 +4,11 @@
 //! backups. They hold the node's random id rather than its name, so that neither another cluster
 //! nor a wiped node can delete these files as its own.
 
-use std::fs::{self, DirBuilder};
-use std::io;
+use std::fs::DirBuilder;
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::PathBuf;
 use std::time::Duration;
+use std::{fs, io};
 
 use x509_cert::der::DateTime;
 

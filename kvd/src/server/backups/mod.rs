@@ -3,15 +3,20 @@
 mod directory;
 
 use std::io;
-use std::sync::{Arc, MutexGuard};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use kvd_core::resp::Reply;
+use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep, timeout};
 
 use self::directory::{BackupDir, BackupFile};
-use super::Shared;
-use crate::env;
+use super::clients::Clients;
+use super::host::Host;
+use super::reads::local::count_keys;
+use super::settings::LiveSettings;
+use crate::env::{self, Env, Lane};
+use crate::metrics::Metrics;
 use crate::raft::NodeId;
 
 /// How often the schedule is checked. Both the interval and the clock may change at any time.
@@ -34,7 +39,7 @@ const START_WAIT: Duration = Duration::from_secs(2);
 
 /// The state of this node's backups.
 #[derive(Default)]
-pub(super) struct Backups {
+struct BackupHistory {
     /// The node's start, on the wall clock.
     started_ms: u64,
     /// The id under which `last` was written. An empty node can get a new one when it joins.
@@ -50,25 +55,13 @@ pub(super) struct Backups {
     failures: u64,
 }
 
-impl Backups {
-    pub(super) fn new(started_ms: u64) -> Self {
-        Backups {
-            started_ms,
-            ..Backups::default()
-        }
-    }
-
+impl BackupHistory {
     /// LASTSAVE, in seconds. As in Redis, it is the start time until there is a backup.
-    pub(super) fn last_save(&self) -> u64 {
+    fn last_save(&self) -> u64 {
         self.last
             .as_ref()
             .map_or(self.started_ms, |last| last.time_ms)
             / 1000
-    }
-
-    /// When the last backup was taken, if there is one.
-    pub(super) fn last_time_ms(&self) -> Option<u64> {
-        self.last.as_ref().map(|last| last.time_ms)
     }
 
     fn is_due(&self, interval: Duration, now_ms: u64, has_keys: bool) -> bool {
@@ -113,20 +106,60 @@ impl Backups {
     }
 }
 
-impl Shared {
-    pub(super) fn backups(&self) -> MutexGuard<'_, Backups> {
-        self.backups.lock().expect("no panic while held")
+/// Writes the backups, and reports on them.
+pub(crate) struct Backups {
+    host: Arc<dyn Host>,
+    settings: Arc<LiveSettings>,
+    metrics: Arc<Metrics>,
+    env: Env,
+    history: Mutex<BackupHistory>,
+    /// The calls on the backup directory.
+    calls: Lane,
+}
+
+impl Backups {
+    pub(crate) fn new(
+        host: Arc<dyn Host>,
+        settings: Arc<LiveSettings>,
+        metrics: Arc<Metrics>,
+        env: Env,
+    ) -> Self {
+        Backups {
+            history: Mutex::new(BackupHistory {
+                started_ms: env.clock.wall_ms(),
+                ..BackupHistory::default()
+            }),
+            calls: Lane::new(env.workers.clone(), 1),
+            host,
+            settings,
+            metrics,
+            env,
+        }
+    }
+
+    fn history(&self) -> MutexGuard<'_, BackupHistory> {
+        self.history.lock().expect("no panic while held")
     }
 
     /// Starts the schedule. Returns when the newest backup is known, unless the directory hangs.
-    pub(super) async fn start_backups(self: &Arc<Self>) {
-        let shared = self.clone();
-        let found = env::spawn(async move {
-            shared.find_last_backup().await;
-            env::spawn(shared.schedule_backups());
+    pub(super) async fn start(self: &Arc<Self>, clients: &Arc<Clients>) {
+        let (backups, (looked, found)) = (self.clone(), oneshot::channel::<()>());
+        clients.spawn_until_stopped(async move {
+            backups.find_last_backup().await;
+            drop(looked);
+            backups.schedule_backups().await;
         });
-        env::spawn(self.clone().watch_backups());
+        clients.spawn_until_stopped(self.clone().watch_backups());
         drop(timeout(START_WAIT, found).await);
+    }
+
+    pub(super) fn last_save(&self) -> u64 {
+        self.history().last_save()
+    }
+
+    /// When the last backup was taken, if there is one.
+    pub(super) fn last_time_ms(&self) -> Option<u64> {
+        self.history().last.as_ref().map(|last| last.time_ms)
     }
 
     /// Looks up the newest backup on disk, so that its age and the schedule survive a restart.
@@ -135,7 +168,7 @@ impl Shared {
         let (path, node) = (dir.path.clone(), dir.node);
         let find =
             move || Ok::<_, io::Error>(dir.list()?.pop().map(|last| (last.is_empty(), last)));
-        let last = match self.backup_calls.run(find).await {
+        let last = match self.calls.run(find).await {
             Some(Ok(last)) => last,
             Some(Err(error)) if error.kind() != io::ErrorKind::NotFound => {
                 let directory = path.display().to_string();
@@ -144,23 +177,23 @@ impl Shared {
             }
             _ => None,
         };
-        let mut backups = self.backups();
+        let mut backups = self.history();
         let (is_empty, last) = last.unzip();
         (backups.node, backups.last, backups.last_is_empty) = (node, last, is_empty == Some(true));
     }
 
     /// Starts each backup that is due, until the server stops.
     async fn schedule_backups(self: Arc<Self>) {
-        while !self.is_stopping() {
-            if let Some(interval) = self.settings().backup_interval {
+        loop {
+            if let Some(interval) = self.settings.get().backup_interval {
                 let status = self.host.status();
-                if self.backups().node != status.id {
+                if self.history().node != status.id {
                     self.find_last_backup().await;
                 }
-                let was_empty = self.backups().last_is_empty;
-                let has_keys = was_empty && self.count_keys().await > Some(0);
+                let was_empty = self.history().last_is_empty;
+                let has_keys = was_empty && count_keys(&*self.host, &self.env).await > Some(0);
                 let is_due = self
-                    .backups()
+                    .history()
                     .is_due(interval, self.env.clock.wall_ms(), has_keys);
                 // Waiting for the cluster to form is not a failure.
                 if is_due && status.leader.is_some() && !status.loading {
@@ -174,46 +207,46 @@ impl Shared {
     /// Keeps the status current, also while the schedule waits for the directory.
     async fn watch_backups(self: Arc<Self>) {
         let mut was_stalled = false;
-        while !self.is_stopping() {
-            let stall = self.backup_stall();
+        loop {
+            let stall = self.stall();
             if !was_stalled && let Some(stall) = &stall {
                 tracing::error!(directory = %self.backup_dir().path.display(), "{stall}");
             }
             was_stalled = stall.is_some();
-            self.report_backups(&self.backups());
+            self.report(&self.history());
             sleep(POLL).await;
         }
     }
 
-    fn backup_stall(&self) -> Option<String> {
-        let time = self.backup_calls.stalled_for();
+    fn stall(&self) -> Option<String> {
+        let time = self.calls.stalled_for();
         let seconds = time.as_secs();
         (time >= STALL_TIME)
             .then(|| format!("the backup directory has not answered for {seconds} s"))
     }
 
-    fn backup_problem(&self, backups: &Backups) -> Option<String> {
-        self.backup_stall()
-            .or_else(|| backups.problem(self.settings().backup_interval))
+    fn problem(&self, backups: &BackupHistory) -> Option<String> {
+        self.stall()
+            .or_else(|| backups.problem(self.settings.get().backup_interval))
     }
 
-    fn report_backups(&self, backups: &Backups) {
-        let problem = self.backup_problem(backups);
+    fn report(&self, backups: &BackupHistory) {
+        let problem = self.problem(backups);
         *(self.metrics.backup_error.lock()).expect("no panic while held") = problem;
     }
 
     /// Starts a backup unless one is running, and returns the reply of BGSAVE.
     pub(super) fn start_backup(self: &Arc<Self>) -> Reply {
-        match &mut self.backups().running_since {
+        match &mut self.history().running_since {
             Some(_) => return Reply::error("ERR Background save already in progress"),
             idle => *idle = Some(Instant::now()),
         }
-        let shared = self.clone();
+        let this = self.clone();
         env::spawn(async move {
-            let outcome = shared.write_backup().await;
-            let mut backups = shared.backups();
+            let outcome = this.write_backup().await;
+            let mut backups = this.history();
             backups.finish(outcome);
-            shared.report_backups(&backups);
+            this.report(&backups);
         });
         Reply::simple("Background saving started")
     }
@@ -225,7 +258,7 @@ impl Shared {
             Reply::Error(text) => io::Error::other(text),
             other => io::Error::other(format!("{other:?}")),
         })?;
-        let (dir, keep) = (self.backup_dir(), self.settings().backup_keep);
+        let (dir, keep) = (self.backup_dir(), self.settings.get().backup_keep);
         let now_ms = self.env.clock.wall_ms();
         let store = move || {
             let file = dir
@@ -238,12 +271,12 @@ impl Shared {
             let is_empty = file.is_empty();
             Ok((file, is_empty))
         };
-        let stored = self.backup_calls.run(store).await;
+        let stored = self.calls.run(store).await;
         stored.ok_or(io::ErrorKind::Interrupted)?
     }
 
     fn backup_dir(&self) -> BackupDir {
-        let values = self.settings();
+        let values = self.settings.get();
         BackupDir {
             path: values
                 .backup_dir
@@ -254,14 +287,14 @@ impl Shared {
     }
 
     /// The backup fields of INFO's `# Persistence`, for a node that has applied this index.
-    pub(super) fn backup_info(&self, applied: u64) -> Vec<(&'static str, String)> {
-        let interval = self.settings().backup_interval.unwrap_or_default();
-        let backups = self.backups();
+    pub(super) fn info(&self, applied: u64) -> Vec<(&'static str, String)> {
+        let interval = self.settings.get().backup_interval.unwrap_or_default();
+        let backups = self.history();
         let last = backups.last.as_ref();
         let (index, time_ms, bytes) =
             last.map_or((0, 0, 0), |last| (last.index, last.time_ms, last.bytes));
         let file = last.map(|last| last.path.display().to_string());
-        let error = self.backup_problem(&backups);
+        let error = self.problem(&backups);
         let status = if error.is_some() { "err" } else { "ok" };
         let running = backups.running_since.map(|since| since.elapsed());
         let seconds = |time: Option<Duration>| {
@@ -299,7 +332,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_backup_that_outlasts_its_interval_is_a_problem() {
-        let (mut backups, hour) = (Backups::new(0), Duration::from_secs(3600));
+        let (mut backups, hour) = (BackupHistory::default(), Duration::from_secs(3600));
         backups.running_since = Some(Instant::now());
         sleep(hour).await;
         assert_eq!(backups.problem(Some(2 * hour)), None);

@@ -14,12 +14,11 @@ use tokio::time::{Instant, sleep_until};
 
 use super::plan::Heads;
 use super::timers::Timers;
-use super::{Served, Waiter};
+use super::{BlockedClients, Served, Waiter};
 use crate::env;
 use crate::node::{ReadLevel, Reading};
 use crate::push::Queued;
 use crate::raft::entry::Group;
-use crate::server::Shared;
 use crate::server::proposed::BatchError;
 
 /// How often the node checks that it still has a leader, without which no signal would come.
@@ -29,29 +28,29 @@ const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 const CHAIN_ROUNDS_MAX: usize = 4;
 
 /// An attempt to propose, or an outcome that needs none.
-type Turn = (Arc<Waiter>, Result<Group, Served>);
+type Decision = (Arc<Waiter>, Result<Group, Served>);
 
-pub(super) async fn run(shared: Arc<Shared>) {
+pub(super) async fn run(blocked: Arc<BlockedClients>) {
     let mut probe_at = Instant::now() + PROBE_INTERVAL;
     let mut timers = Timers::default();
     loop {
         tokio::select! {
             biased;
             () = sleep_until(timers.next(probe_at)) => {
-                timers.fire(shared.awaited());
+                timers.fire(blocked.awaited());
                 if Instant::now() < probe_at {
                     continue;
                 }
-                if retire(&shared) {
+                if retire(&blocked) {
                     return;
                 }
-                drop(read_or_release(&shared).await);
+                drop(read_or_release(&blocked).await);
                 probe_at = Instant::now() + PROBE_INTERVAL;
             }
-            () = shared.awaited().wake.notified() => {
-                let _yielding = std::mem::take(&mut shared.blocked().yielding);
+            () = blocked.awaited().wake.notified() => {
+                let _yielding = std::mem::take(&mut blocked.state().yielding);
                 for _ in 0..CHAIN_ROUNDS_MAX {
-                    if !round(&shared, &mut timers).await {
+                    if !round(&blocked, &mut timers).await {
                         break;
                     }
                 }
@@ -61,24 +60,24 @@ pub(super) async fn run(shared: Arc<Shared>) {
 }
 
 /// Returns whether no client is left. The next one then starts a new dispatcher.
-fn retire(shared: &Shared) -> bool {
-    let mut blocked = shared.blocked();
-    blocked.has_dispatcher = !blocked.places.is_empty() || !blocked.yielding.is_empty();
-    !blocked.has_dispatcher
+fn retire(blocked: &BlockedClients) -> bool {
+    let mut state = blocked.state();
+    state.has_dispatcher = !state.places.is_empty() || !state.yielding.is_empty();
+    !state.has_dispatcher
 }
 
 /// A linearizable view. If the node cannot get one, or its shard is fenced, all waiters get the error.
-async fn read_or_release(shared: &Shared) -> Option<Reading> {
-    let read = shared.host.read(ReadLevel::Linearizable, 0).await;
+async fn read_or_release(blocked: &BlockedClients) -> Option<Reading> {
+    let read = blocked.host.read(ReadLevel::Linearizable, 0).await;
     let error = match (
         read,
-        shared.routing.shared().and_then(|it| it.fence.clone()),
+        blocked.routing.shared().and_then(|it| it.fence.clone()),
     ) {
         (Ok(reading), None) => return Some(reading),
         (Err(error), _) | (_, Some(error)) => error,
     };
     let served = Served::from(BatchError::from(error));
-    let waiters: Vec<_> = (shared.blocked().places.values().flatten())
+    let waiters: Vec<_> = (blocked.state().places.values().flatten())
         .map(|place| place.waiter.clone())
         .collect();
     for waiter in waiters {
@@ -88,23 +87,23 @@ async fn read_or_release(shared: &Shared) -> Option<Reading> {
 }
 
 /// Returns whether it has left something for other waiters.
-async fn round(shared: &Arc<Shared>, timers: &mut Timers) -> bool {
-    let (signalled, mut heads) = (shared.awaited().take_signalled(), Heads::default());
+async fn round(blocked: &Arc<BlockedClients>, timers: &mut Timers) -> bool {
+    let (signalled, mut heads) = (blocked.awaited().take_signalled(), Heads::default());
     // A client that blocks from here on is left out, and signals again the changes that it has missed.
-    shared.blocked().round += 1;
+    blocked.state().round += 1;
     for queue in signalled {
-        let head = next_in(shared, &queue, 0);
+        let head = next_in(blocked, &queue, 0);
         heads.push(queue, head);
     }
     if heads.is_empty() {
         return false;
     }
-    shared.pause.over(true).await;
-    let Some(reading) = read_or_release(shared).await else {
+    blocked.clients.pause.over(true).await;
+    let Some(reading) = read_or_release(blocked).await else {
         return false;
     };
-    let planner = shared.clone();
-    let (turns, supplies) = env::blocking(&*shared.env.workers, move || {
+    let planner = blocked.clone();
+    let (decisions, supplies) = env::blocking(&*blocked.env.workers, move || {
         plan(&planner, &reading, heads)
     })
     .await
@@ -112,17 +111,23 @@ async fn round(shared: &Arc<Shared>, timers: &mut Timers) -> bool {
     for (queue, after) in supplies.due {
         timers.set(queue, after);
     }
-    let turns = turns.into_iter().map(|turn| serve(shared, turn));
-    join_all(turns).await.contains(&true)
+    let decisions = decisions
+        .into_iter()
+        .map(|decision| serve(blocked, decision));
+    join_all(decisions).await.contains(&true)
 }
 
 /// The oldest waiter after a ticket that this round may serve.
-fn next_in(shared: &Shared, queue: &Queue, mut after: u64) -> Option<(Queued, Arc<Waiter>)> {
+fn next_in(
+    blocked: &BlockedClients,
+    queue: &Queue,
+    mut after: u64,
+) -> Option<(Queued, Arc<Waiter>)> {
     loop {
-        let queued = shared.awaited().next_in(queue, after)?;
-        let blocked = shared.blocked();
-        if let Some(Some(place)) = blocked.places.get(&queued.ticket)
-            && place.blocked_in_round < blocked.round
+        let queued = blocked.awaited().next_in(queue, after)?;
+        let state = blocked.state();
+        if let Some(Some(place)) = state.places.get(&queued.ticket)
+            && place.blocked_in_round < state.round
             && place.waiter.is_waiting()
         {
             return Some((queued, place.waiter.clone()));
@@ -131,37 +136,38 @@ fn next_in(shared: &Shared, queue: &Queue, mut after: u64) -> Option<(Queued, Ar
     }
 }
 
-fn plan(shared: &Shared, reading: &Reading, heads: Heads) -> (Vec<Turn>, Supplies) {
-    let (mut turns, mut supplies) = (Vec::new(), Supplies::reporting(shared.reported_redis()));
-    let next = |queue: &Queue, after| next_in(shared, queue, after);
-    let ownership = match shared.routing.any().then(|| reading.ownership()) {
+fn plan(blocked: &BlockedClients, reading: &Reading, heads: Heads) -> (Vec<Decision>, Supplies) {
+    let redis = blocked.host.reported_redis(&blocked.settings);
+    let (mut decisions, mut supplies) = (Vec::new(), Supplies::reporting(redis));
+    let next = |queue: &Queue, after| next_in(blocked, queue, after);
+    let ownership = match blocked.routing.any().then(|| reading.ownership()) {
         Some(Err(failure)) => {
-            shared.failed_step(failure.into());
+            blocked.failed_step(failure.into());
             return Default::default();
         }
         read => read.and_then(Result::ok).flatten(),
     };
     for (waiter, step) in heads.plan(reading, ownership, &mut supplies, next) {
-        let turn = match step.map(|step| step.unwrap_or_else(|failure| shared.failed_step(failure)))
-        {
-            Some(Step::Wait) => continue,
-            Some(Step::Reply(reply)) => Err(reply.into()),
-            Some(Step::Attempt(args)) => Ok(waiter.batch(&args)),
-            None => Err(Served::Misplaced),
-        };
-        turns.push((waiter, turn));
+        let decision =
+            match step.map(|step| step.unwrap_or_else(|failure| blocked.failed_step(failure))) {
+                Some(Step::Wait) => continue,
+                Some(Step::Reply(reply)) => Err(reply.into()),
+                Some(Step::Attempt(args)) => Ok(waiter.batch(&args)),
+                None => Err(Served::Misplaced),
+            };
+        decisions.push((waiter, decision));
     }
-    (turns, supplies)
+    (decisions, supplies)
 }
 
 /// Returns whether it has left something for other waiters.
-async fn serve(shared: &Shared, (waiter, turn): Turn) -> bool {
-    let took = match ((waiter.recheck)(), turn) {
+async fn serve(blocked: &BlockedClients, (waiter, decision): Decision) -> bool {
+    let took = match ((waiter.recheck)(), decision) {
         (Err(denied), _) => {
             waiter.end(denied.into()).await;
             false
         }
-        (Ok(()), Ok(batch)) => waiter.attempt(&*shared.host, batch).await,
+        (Ok(()), Ok(batch)) => waiter.attempt(&*blocked.host, batch).await,
         (Ok(()), Err(served)) => {
             waiter.end(served).await;
             return false;
@@ -169,9 +175,9 @@ async fn serve(shared: &Shared, (waiter, turn): Turn) -> bool {
     };
     // An unused share causes no change that would signal the key. ONCE uses none for a stored reply.
     let unused = (!took || waiter.command.is_once())
-        && shared.awaited().signal_queues(waiter.queues(), u64::MAX);
+        && blocked.awaited().signal_queues(waiter.queues(), u64::MAX);
     unused
-        | shared
+        | blocked
             .awaited()
             .signal(waiter.command.destination().map(|key| (waiter.db, key)))
 }

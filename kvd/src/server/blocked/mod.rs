@@ -10,7 +10,7 @@ mod timers;
 mod waiter;
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, MutexGuard};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -20,15 +20,77 @@ use kvd_core::keyspace::Db;
 use tokio::sync::oneshot;
 
 pub(super) use self::waiter::{Recheck, Served, Waiter};
-use super::Shared;
-use crate::env;
+use super::clients::Clients;
+use super::host::Host;
+use super::settings::LiveSettings;
+use crate::env::{self, Env};
 use crate::push::AwaitedKeys;
+use crate::routing::Routing;
 
 /// The longest that a command yields to waiters. It matters during a failover or CLIENT PAUSE.
 const YIELD_TIME_MAX: Duration = Duration::from_secs(1);
 
+pub(crate) struct BlockedClients {
+    host: Arc<dyn Host>,
+    settings: Arc<LiveSettings>,
+    routing: Arc<Routing>,
+    clients: Arc<Clients>,
+    env: Env,
+    state: Mutex<Places>,
+}
+
+impl BlockedClients {
+    pub(crate) fn new(
+        host: Arc<dyn Host>,
+        settings: Arc<LiveSettings>,
+        routing: Arc<Routing>,
+        clients: Arc<Clients>,
+        env: Env,
+    ) -> Self {
+        BlockedClients {
+            state: Mutex::default(),
+            host,
+            settings,
+            routing,
+            clients,
+            env,
+        }
+    }
+
+    pub(super) fn awaited(&self) -> &AwaitedKeys {
+        self.host.audience().awaited()
+    }
+
+    /// Waits until the waiters of the keys signalled so far have been served.
+    pub(super) async fn yield_to_waiters(&self) {
+        let (done, round) = oneshot::channel();
+        {
+            let mut state = self.state();
+            if !state.has_dispatcher {
+                return;
+            }
+            state.yielding.push(done);
+        }
+        self.awaited().wake.notify_one();
+        // Only fairness depends on this wait.
+        let _ = tokio::time::timeout(YIELD_TIME_MAX, round).await;
+    }
+
+    /// Turns a failure into the step that reports it.
+    pub(super) fn failed_step(&self, failure: Failure) -> Step {
+        Step::Reply(match failure {
+            Failure::Answer(reply) => reply,
+            Failure::Engine(error) => self.host.read_failed(&error),
+        })
+    }
+
+    fn state(&self) -> MutexGuard<'_, Places> {
+        self.state.lock().expect("no panic while held")
+    }
+}
+
 #[derive(Default)]
-pub(super) struct BlockedClients {
+struct Places {
     last_ticket: u64,
     /// By ticket. `None` while the connection is still reading its keys.
     places: BTreeMap<u64, Option<Place>>,
@@ -47,49 +109,49 @@ struct Place {
 
 /// A client's place in the queues of its keys. Dropping it withdraws the client.
 pub(super) struct Ticket {
-    shared: Arc<Shared>,
+    blocked: Arc<BlockedClients>,
     number: u64,
     keys: Vec<(Db, Bytes)>,
     registered_at: u64,
 }
 
 impl Ticket {
-    pub(super) fn take(shared: &Arc<Shared>, keys: Vec<(Db, Bytes)>) -> Self {
-        let mut blocked = shared.blocked();
-        blocked.last_ticket += 1;
-        let number = blocked.last_ticket;
-        blocked.places.insert(number, None);
-        let had_dispatcher = std::mem::replace(&mut blocked.has_dispatcher, true);
-        drop(blocked);
+    pub(super) fn take(blocked: &Arc<BlockedClients>, keys: Vec<(Db, Bytes)>) -> Self {
+        let mut state = blocked.state();
+        state.last_ticket += 1;
+        let number = state.last_ticket;
+        state.places.insert(number, None);
+        let had_dispatcher = std::mem::replace(&mut state.has_dispatcher, true);
+        drop(state);
         if !had_dispatcher {
-            env::spawn(dispatcher::run(shared.clone()));
+            env::spawn(dispatcher::run(blocked.clone()));
         }
         Ticket {
-            shared: shared.clone(),
+            blocked: blocked.clone(),
             number,
-            registered_at: shared.awaited().register(&keys),
+            registered_at: blocked.awaited().register(&keys),
             keys,
         }
     }
 
     /// Lets clients that are already in the same queues go first.
     pub(super) async fn yield_to_older(&self, waiter: &Waiter) {
-        let awaited = self.shared.awaited();
+        let awaited = self.blocked.awaited();
         if awaited.signal_queues(waiter.queues(), self.number) {
-            self.shared.yield_to_waiters().await;
+            self.blocked.yield_to_waiters().await;
         }
     }
 
     /// Hands the client to the dispatcher.
     pub(super) fn block(&self, waiter: &Arc<Waiter>) {
-        let mut blocked = self.shared.blocked();
+        let mut state = self.blocked.state();
         let place = Place {
             waiter: waiter.clone(),
-            blocked_in_round: blocked.round,
+            blocked_in_round: state.round,
         };
-        blocked.places.insert(self.number, Some(place));
-        drop(blocked);
-        let awaited = self.shared.awaited();
+        state.places.insert(self.number, Some(place));
+        drop(state);
+        let awaited = self.blocked.awaited();
         awaited.enqueue(self.number, waiter.queues(), self.registered_at);
         if waiter.command.waits_for_time() {
             // Only a round sets timers.
@@ -100,44 +162,11 @@ impl Ticket {
 
 impl Drop for Ticket {
     fn drop(&mut self) {
-        let place = self.shared.blocked().places.remove(&self.number);
+        let place = self.blocked.state().places.remove(&self.number);
         if let Some(Place { waiter, .. }) = place.flatten() {
             waiter.leave();
-            self.shared.awaited().dequeue(self.number, waiter.queues());
+            self.blocked.awaited().dequeue(self.number, waiter.queues());
         }
-        self.shared.awaited().unregister(&self.keys);
-    }
-}
-
-impl Shared {
-    pub(super) fn awaited(&self) -> &AwaitedKeys {
-        self.host.audience().awaited()
-    }
-
-    /// Waits until the waiters of the keys signalled so far have been served.
-    pub(super) async fn yield_to_waiters(&self) {
-        let (done, round) = oneshot::channel();
-        {
-            let mut blocked = self.blocked();
-            if !blocked.has_dispatcher {
-                return;
-            }
-            blocked.yielding.push(done);
-        }
-        self.awaited().wake.notify_one();
-        // Only fairness depends on this wait.
-        let _ = tokio::time::timeout(YIELD_TIME_MAX, round).await;
-    }
-
-    /// Turns a failure into the step that reports it.
-    pub(super) fn failed_step(&self, failure: Failure) -> Step {
-        Step::Reply(match failure {
-            Failure::Answer(reply) => reply,
-            Failure::Engine(error) => self.read_failed(&error),
-        })
-    }
-
-    fn blocked(&self) -> MutexGuard<'_, BlockedClients> {
-        self.blocked.lock().expect("no panic while held")
+        self.blocked.awaited().unregister(&self.keys);
     }
 }

@@ -15,7 +15,7 @@ use super::Waiter;
 use crate::node::Reading;
 use crate::push::Queued;
 
-/// The oldest waiter of each queue that has not had its turn, with the queue's position among its own.
+/// The oldest waiter of each queue that has not been looked at, with the queue's position among its own.
 #[derive(Default)]
 pub(super) struct Heads(BTreeMap<(u64, Queue), (usize, Arc<Waiter>)>);
 

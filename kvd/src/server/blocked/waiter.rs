@@ -7,8 +7,7 @@ use kvd_core::resp::Reply;
 use tokio::sync::watch;
 
 use crate::raft::entry::{Group, GroupBuilder, Rule};
-use crate::server::Host;
-use crate::server::connection::internal;
+use crate::server::host::{Host, internal};
 use crate::server::proposed::{BatchError, Proposed};
 
 /// Checks a waiter's permissions against the node's current users.

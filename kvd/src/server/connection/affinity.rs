@@ -5,7 +5,8 @@
 //! moves to the Raft thread while it sends only a few short writes at a time. It moves back before
 //! any other request, and as soon as another client is active.
 
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
 
 use tokio::runtime::Handle;
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 use kvd_core::command::{self, Flags, Role, Spec};
 use kvd_core::resp::Reply;
 
-use super::{Connection, Session};
+use super::Connection;
 use crate::config::DebugCommand;
 use crate::server::host::Condition;
 use crate::server::listener::is_loopback;
@@ -26,8 +26,8 @@ impl Connection {
     /// Looks up and checks a request. A rejected one gets its error reply here.
     pub(super) fn admit(&mut self, args: Args) -> Option<Request> {
         self.session.refresh_login();
-        let checked = self.session.with_own_names(args).and_then(|args| {
-            let (spec, level) = self.session.check(&args.slices())?;
+        let checked = self.with_own_names(args).and_then(|args| {
+            let (spec, level) = self.check(&args.slices())?;
             Ok((spec, level, args))
         });
         match checked {
@@ -57,13 +57,12 @@ impl Connection {
     /// Rejects a request that the cluster's feature level does not allow. Returns whether it may run.
     pub(super) async fn check_level(&mut self, request: &Request) -> bool {
         let allowed = self
-            .session
             .shared
             .host
             .ensure(Condition::Level(request.spec.name, request.level))
             .await;
         if let Err(reply) = allowed {
-            self.session.shared.metrics.refused(request.spec);
+            self.shared.stats.metrics.refused(request.spec);
             self.reject(reply);
             return false;
         }
@@ -81,13 +80,13 @@ impl Connection {
             false => limit.min(UNAUTHENTICATED_QUERY_BYTES_MAX),
         };
     }
-}
 
-impl Session {
     /// Undoes `rename-command`. The Sentinel port stands for another server, so it has no renames.
     fn with_own_names(&self, args: Args) -> Result<Args, Reply> {
-        let renames = &self.settings.renames;
-        if renames.is_empty() || self.entry.is_sentinel || args.slices()[..] == *SIZE_LIMIT_REQUEST
+        let renames = &self.session.settings.renames;
+        if renames.is_empty()
+            || self.session.entry.is_sentinel
+            || args.slices()[..] == *SIZE_LIMIT_REQUEST
         {
             return Ok(args);
         }
@@ -99,7 +98,7 @@ impl Session {
 
     /// Returns the row and the required feature level.
     fn check(&mut self, args: &[&[u8]]) -> Result<(&'static Spec, u16), Reply> {
-        let spec = match self.entry.is_sentinel {
+        let spec = match self.session.entry.is_sentinel {
             true => command::lookup_for_sentinel(args)?,
             false => command::lookup(args)?,
         };
@@ -111,9 +110,9 @@ impl Session {
 
     /// Counts a refused request, and returns its reply.
     pub(super) fn refusal(&mut self, spec: &Spec, cause: Reply) -> Reply {
-        self.shared.metrics.refused(spec);
+        self.shared.stats.metrics.refused(spec);
         match spec.is(Role::Exec) {
-            true => self.abort_exec(&cause),
+            true => self.session.abort_exec(&cause),
             false => cause,
         }
     }
@@ -129,12 +128,12 @@ impl Session {
                      this option in the configuration file, and then restart the server.",
                 ));
             }
-            self.check_permissions(spec, args)?;
-            self.check_subscriber_mode(spec)?;
+            self.shared.logins.check(&self.session, spec, args)?;
+            self.session.check_subscriber_mode(spec)?;
             self.check_busy(spec)?;
         }
         let limits = self.shared.host.limits().keyspace();
-        let validate = match &self.transaction {
+        let validate = match &self.session.transaction {
             // Queued unchecked, the password in `ONCE ... AUTH` would reach the log.
             Some(_) if spec.is(Role::Once) && command::replicated::acl::redacted(args) != args => {
                 command::validate
@@ -144,10 +143,10 @@ impl Session {
         };
         validate(spec, args, &limits)
             .map_err(|reply| command::size_error(spec, args, &limits).unwrap_or(reply))?;
-        if self.transaction.is_some() && spec.has(Flags::NO_MULTI) {
+        if self.session.transaction.is_some() && spec.has(Flags::NO_MULTI) {
             return Err(Reply::error("ERR Command not allowed inside a transaction"));
         }
-        if !self.settings.cluster_enabled && spec.inherits(Flags::CLUSTER_ONLY) {
+        if !self.session.settings.cluster_enabled && spec.inherits(Flags::CLUSTER_ONLY) {
             return Err(Reply::error(
                 "ERR This instance has cluster support disabled",
             ));
@@ -159,12 +158,12 @@ impl Session {
     /// for writes that are already queued or come from other nodes.
     fn check_busy(&self, spec: &Spec) -> Result<(), Reply> {
         let running = &self.shared.scripts.running;
-        if !running.any() || self.entry.is_sentinel {
+        if !running.any() || self.session.entry.is_sentinel {
             return Ok(());
         }
         let writes = |request: &Request| request.spec.is_write();
-        let threshold = self.settings.busy_reply_threshold;
-        let busy = match &self.transaction {
+        let threshold = self.session.settings.busy_reply_threshold;
+        let busy = match &self.session.transaction {
             _ if spec.is(Role::Ping) && threshold < PING_BUSY_THRESHOLD_MAX => running.busy(false),
             Some(queued) if spec.is(Role::Exec) && queued.requests().iter().any(writes) => {
                 running.busy(true)
@@ -176,19 +175,10 @@ impl Session {
     }
 
     fn may_debug(&self) -> bool {
-        match self.settings.enable_debug_command {
+        match self.session.settings.enable_debug_command {
             DebugCommand::No => false,
             DebugCommand::Yes => true,
-            DebugCommand::Local => is_loopback(&self.entry.addr),
+            DebugCommand::Local => is_loopback(&self.session.entry.addr),
         }
-    }
-
-    /// Whether the client has authenticated, or needs no authentication.
-    pub(crate) fn is_authenticated(&self) -> bool {
-        self.login.authenticated
-            || match &self.login.user {
-                Some(user) => user.is_open(),
-                None => self.port_password(&self.settings).is_none(),
-            }
     }
 }

@@ -12,18 +12,22 @@ use kvd_core::command::session::effect::Unblocked;
 use kvd_core::resp::Reply;
 use tokio::time::{Instant, sleep};
 
-use super::read_checks::ReadAttempts;
+use super::redirect::{redirect_target, redirected};
 use super::slots::Hold;
 use super::socket::Disconnected;
-use super::{Connection, HALF_CLOSE_GRACE, Session, internal};
+use super::{Connection, HALF_CLOSE_GRACE};
 use crate::env;
 use crate::node::ReadLevel;
 use crate::raft::entry::Group;
 use crate::server::blocked::{Served, Ticket, Waiter};
 use crate::server::clients::unblocked_error;
+use crate::server::host::internal;
 use crate::server::proposed::BatchError;
+use crate::server::reads::ReadAttempts;
 use crate::server::replies::HeldReply;
 use crate::server::request::Request;
+use crate::server::session::Session;
+use crate::server::shared::Shared;
 
 /// The time that a half-closed client gets to reach its first attempt. It is
 /// short, because a client that gave up during a failover looks the same and must take nothing.
@@ -49,7 +53,7 @@ impl Connection {
         command: Blocking,
     ) -> Result<(), Disconnected> {
         self.report_running(&request);
-        self.session.track_read(&request);
+        self.session.tracker.track_read(&request);
         self.session.reset_caching_flag(Some(request.spec));
         let (mut command, mut hold) = (Some(command), Hold::default());
         let arrived = Instant::now();
@@ -75,7 +79,11 @@ impl Connection {
                     break request.shaped(reply, self.session.protocol).into();
                 }
                 Outcome::Read => {
-                    let read = self.session.read_some(vec![request.clone()], true);
+                    let read = self.shared.reader.read_some(
+                        &mut self.session,
+                        vec![request.clone()],
+                        true,
+                    );
                     match Box::pin(read).await.1.map(|mut held| held.remove(0)) {
                         // The entries have gone meanwhile, so the client waits after all.
                         Ok(held) if held.is_null_array(self.session.protocol) => continue,
@@ -91,7 +99,8 @@ impl Connection {
             }
             hold.back_off().await;
         };
-        self.session.count_if(
+        self.shared.stats.count_if(
+            &self.session,
             std::slice::from_ref(&request),
             |_| reply.is_error(),
             started,
@@ -101,13 +110,13 @@ impl Connection {
 
     /// `Err` sends the client to another shard, or to the leader.
     async fn place_blocking(&mut self, request: &Request, hold: &mut Hold) -> Result<(), Reply> {
-        if self.session.shared.routing.any() {
-            self.session
+        if self.shared.routing.any() {
+            self.placer()
                 .place_together(std::slice::from_ref(request), hold)
                 .await?;
         }
-        let redirect = self.session.redirect_target();
-        let moved = redirect.and_then(|leader| self.session.redirected(request, &leader));
+        let redirect = redirect_target(&self.session, &*self.shared.host);
+        let moved = redirect.and_then(|leader| redirected(&self.session, request, &leader));
         moved.map_or(Ok(()), Err)
     }
 
@@ -119,23 +128,23 @@ impl Connection {
         arrived: Instant,
         started: &mut Instant,
     ) -> Option<Outcome> {
-        let shared = self.session.shared.clone();
-        let ticket = Ticket::take(&shared, command.awaited_keys(self.session.db));
-        let first = self.session.first_step(request, command);
+        let shared = self.shared.clone();
+        let ticket = Ticket::take(&shared.blocked, command.awaited_keys(self.session.db));
+        let first = first_step(&mut self.session, &shared, request, command);
         let (command, step) = match self.socket.unless_gone(first, ARRIVAL_GRACE).await? {
             Ok(first) => first,
             Err(error) => return Some(Outcome::Served(error.into())),
         };
         self.session.refresh_login();
-        if let Err(denied) = self.session.recheck(request) {
+        if let Err(denied) = self.shared.logins.recheck(&self.session, request) {
             return Some(denied.into());
         }
-        let recheck = self.session.recheck_later(request);
+        let recheck = self.shared.logins.recheck_later(&self.session, request);
         let waiter = Arc::new(Waiter::new(
             command,
             request.slot_use().ok(),
             self.session.db,
-            self.session.author(),
+            self.session.tracker.author(),
             recheck,
         ));
         match step {
@@ -162,7 +171,7 @@ impl Connection {
         *started = Instant::now();
         // ONCE must store a timeout too: an earlier try may be waiting, or served, on another node.
         if waiter.command.is_once() && served.is_timeout() {
-            self.wait_with_grace(shared.pause.over(true), Duration::ZERO)
+            self.wait_with_grace(shared.clients.pause.over(true), Duration::ZERO)
                 .await?;
             let batch = waiter.batch(&request.args.slices());
             return self.attempt(batch).await.map(Outcome::Served);
@@ -171,7 +180,7 @@ impl Connection {
     }
 
     async fn attempt(&mut self, batch: Group) -> Option<Served> {
-        let served = self.session.shared.host.propose(batch).map(Served::from);
+        let served = self.shared.host.propose(batch).map(Served::from);
         self.socket.unless_gone(served, HALF_CLOSE_GRACE).await
     }
 
@@ -183,7 +192,7 @@ impl Connection {
         elapsed: Duration,
     ) -> Option<Served> {
         let entry = self.session.entry.clone();
-        let (unblocked, mut stopping) = (entry.block(), self.session.shared.stopping.subscribe());
+        let (unblocked, clients) = (entry.block(), self.shared.clients.clone());
         let expired = async {
             match waiter.command.timeout {
                 Some(timeout) => sleep(timeout.saturating_sub(elapsed)).await,
@@ -199,7 +208,7 @@ impl Connection {
                     Unblocked::Error => unblocked_error(),
                 }),
                 () = expired => Some(Reply::NullArray),
-                _ = stopping.wait_for(|stop| *stop) => None,
+                () = clients.stopped() => None,
             };
             let stops = reply.is_none();
             waiter.end(reply.unwrap_or(Reply::NullArray).into()).await;
@@ -223,9 +232,10 @@ impl Connection {
             }
             self.deliver().ok().filter(|()| !self.session.closing)?;
             // A change of the user arrives like a push message.
-            if let Err(denied) = self
-                .session
-                .check_permissions(request.spec, &request.args.slices())
+            if let Err(denied) =
+                self.shared
+                    .logins
+                    .check(&self.session, request.spec, &request.args.slices())
             {
                 waiter.end(denied.into()).await;
             }
@@ -234,39 +244,42 @@ impl Connection {
     }
 }
 
-impl Session {
-    /// Reads the keys of a request that has just arrived.
-    async fn first_step(
-        &mut self,
-        request: &Request,
-        mut command: Blocking,
-    ) -> Result<(Blocking, Step), BatchError> {
-        let mut attempts = ReadAttempts::new(if request.spec.is_read() {
-            self.read_level()
+/// Reads the keys of a request that has just arrived.
+async fn first_step(
+    session: &mut Session,
+    shared: &Shared,
+    request: &Request,
+    mut command: Blocking,
+) -> Result<(Blocking, Step), BatchError> {
+    let mut attempts = ReadAttempts::new(if request.spec.is_read() {
+        session.read_level()
+    } else {
+        ReadLevel::Linearizable
+    });
+    let (requests, db) = (std::slice::from_ref(request), request.db);
+    let inline = request.spec.is_cheap(request.args.len()) && shared.host.reads_are_fast();
+    loop {
+        let (reading, _permit) = shared
+            .reader
+            .views
+            .checked(session, &mut attempts, requests, !inline)
+            .await?;
+        let look = move || {
+            let view = reading.database(db).map_err(Into::into);
+            let seen = view.and_then(|view| Ok((command.first_step(&view)?, view.met_due())));
+            (command, seen)
+        };
+        let seen;
+        (command, seen) = if inline {
+            look()
         } else {
-            ReadLevel::Linearizable
-        });
-        let (requests, db) = (std::slice::from_ref(request), request.db);
-        let inline = request.spec.is_cheap(request.args.len()) && self.shared.host.reads_are_fast();
-        loop {
-            let (reading, _permit) = self.checked_view(&mut attempts, requests, !inline).await?;
-            let look = move || {
-                let view = reading.database(db).map_err(Into::into);
-                let seen = view.and_then(|view| Ok((command.first_step(&view)?, view.met_due())));
-                (command, seen)
-            };
-            let seen;
-            (command, seen) = if inline {
-                look()
-            } else {
-                let looked = env::blocking(&*self.shared.env.workers, look).await;
-                looked.ok_or_else(internal)?
-            };
-            match seen {
-                Ok((Step::Reply(_), met_due)) if attempts.must_repeat(met_due) => {}
-                Ok((step, _)) => return Ok((command, step)),
-                Err(failure) => return Ok((command, self.shared.failed_step(failure))),
-            }
+            let looked = env::blocking(&*shared.env.workers, look).await;
+            looked.ok_or_else(internal)?
+        };
+        match seen {
+            Ok((Step::Reply(_), met_due)) if attempts.must_repeat(met_due) => {}
+            Ok((step, _)) => return Ok((command, step)),
+            Err(failure) => return Ok((command, shared.blocked.failed_step(failure))),
         }
     }
 }

@@ -6,6 +6,9 @@ use kvd_core::command::{Action, Effect};
 use kvd_core::resp::{self, Protocol, Reply};
 
 use super::{Connection, HALF_CLOSE_GRACE};
+use crate::server::handlers::{handle, handshake};
+use crate::server::request::Request;
+use crate::server::session::Session;
 
 impl Connection {
     /// Performs a session command and returns its reply, if it has one.
@@ -21,50 +24,57 @@ impl Connection {
         match action {
             Action::Sync => Box::pin(self.sync()).await,
             Action::Effect(Effect::Subscribe { family, names }) => {
-                let confirmations = self.session.subscribe(family, names);
+                let confirmations = self.session.subscriptions.subscribe(family, names);
                 self.put_confirmations(&confirmations);
                 None
             }
             Action::Effect(Effect::Unsubscribe { family, names }) => {
-                let confirmations = self.session.unsubscribe(family, names);
+                let confirmations = self.session.subscriptions.unsubscribe(family, names);
                 self.deliver_first();
                 self.put_confirmations(&confirmations);
                 None
             }
             Action::Effect(Effect::Hello(hello)) => {
-                if let Err(reply) = self.session.authenticate_hello(&hello).await {
+                let shared = self.shared.clone();
+                let (session, logins, settings) =
+                    (&mut self.session, &shared.logins, &shared.settings);
+                if let Err(reply) =
+                    handshake::authenticate_hello(session, logins, settings, &hello).await
+                {
                     return Some(reply);
                 }
                 if hello.protocol == Some(2) && self.session.protocol == Protocol::Resp3 {
                     self.deliver_first();
                 }
-                Some(self.session.hello(hello))
+                let (session, cut_off) = (&mut self.session, &shared.operations.cut_off);
+                let host = &*shared.host;
+                Some(handshake::hello(session, host, settings, cut_off, hello))
             }
             Action::Effect(Effect::Reset) => {
                 self.session.stop_listening();
                 self.deliver_first();
-                Some(self.session.reset())
+                Some(handshake::reset(&mut self.session, &self.shared.logins))
             }
             Action::Effect(Effect::ReplyMode(ReplyMode::Off | ReplyMode::Skip)) => {
-                self.session.handle(action).await;
+                handle(&mut self.session, &self.shared, action).await;
                 None
             }
             Action::Effect(Effect::Shutdown(ref shutdown)) if !shutdown.abort => {
-                self.session.handle(action).await;
+                handle(&mut self.session, &self.shared, action).await;
                 self.close_at_exit().await;
                 None
             }
             _ if ends_with_its_client(&action) => {
-                let stopping = self.session.shared.stopping.subscribe();
-                let handled = self.session.handle(action);
+                let clients = &self.shared.clients;
+                let handled = handle(&mut self.session, &self.shared, action);
                 let reply = self
                     .socket
-                    .while_served(stopping, handled, HALF_CLOSE_GRACE)
+                    .while_served(clients, handled, HALF_CLOSE_GRACE)
                     .await;
                 self.session.closing |= reply.is_none();
                 reply
             }
-            _ => Some(self.session.handle(action).await),
+            _ => Some(handle(&mut self.session, &self.shared, action).await),
         }
     }
 
@@ -89,10 +99,7 @@ impl Connection {
     async fn close_at_exit(&mut self) {
         self.session.closing = true;
         if self.socket.flush().await.is_ok() {
-            let waiters = self.session.shared.shutdown_waiters.lock();
-            waiters
-                .expect("no panic while held")
-                .push(self.socket.take_stream());
+            self.shared.clients.keep_open(self.socket.take_stream());
         }
     }
 }
@@ -112,4 +119,21 @@ fn ends_with_its_client(action: &Action) -> bool {
                     | Effect::Backup(Backup::Open)
             )
     )
+}
+
+/// Parses a session command.
+pub(super) fn parse_action(session: &Session, request: &Request) -> Action {
+    match session.subscriber_pong(request) {
+        Some(pong) => Action::Effect(Effect::Reply(pong)),
+        None => match session
+            .settings
+            .renames
+            .action(request.spec, &request.args.slices())
+        {
+            Some(Action::Select(db)) if db == session.db => {
+                Action::Effect(Effect::Reply(Reply::Ok))
+            }
+            action => action.expect("the caller passes only session commands"),
+        },
+    }
 }

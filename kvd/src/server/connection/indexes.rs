@@ -7,10 +7,13 @@ use kvd_core::command::data::search::{ACCESS_CHECK, DELETION_WAIT, deletes_docum
 use kvd_core::command::{self, Spec};
 use kvd_core::resp::Reply;
 
+use super::Connection;
+use super::cut_off::CutOffGuard;
 use super::socket::Disconnected;
-use super::transaction::Watched;
-use super::{Connection, Session, internal};
+use crate::server::host::internal;
+use crate::server::reads::Reader;
 use crate::server::request::Request;
+use crate::server::session::{Session, Watched};
 
 impl Connection {
     /// Returns whether the request may run. Otherwise it has its error reply.
@@ -23,18 +26,23 @@ impl Connection {
         }
         // The check would not hold at EXEC, which may run the request in another database.
         if self.session.transaction.is_some() {
-            self.session.shared.metrics.refused(request.spec);
+            self.shared.stats.metrics.refused(request.spec);
             self.reject(Reply::error(
                 "NOPERM a user with limited permissions cannot change an index in a transaction",
             ));
             return Ok(false);
         }
         self.execute_batch().await?;
-        let guard = self.session.guard(true);
-        let checked = Box::pin(self.session.read_as(&ACCESS_CHECK, request));
+        let guard = CutOffGuard::new(&self.session, true);
+        let checked = Box::pin(read_as(
+            &mut self.session,
+            &self.shared.reader,
+            &ACCESS_CHECK,
+            request,
+        ));
         let reply = guard.run(checked).await?;
         if reply.is_error() {
-            self.session.shared.metrics.refused(request.spec);
+            self.shared.stats.metrics.refused(request.spec);
             self.reject(reply);
             return Ok(false);
         }
@@ -42,32 +50,43 @@ impl Connection {
     }
 }
 
-impl Session {
-    /// The reply to a request that has been applied without an error.
-    pub(super) async fn finish_index_change(&mut self, request: &Request) -> Reply {
-        if !deletes(request) {
-            return Reply::Ok;
-        }
-        match self.read_as(&DELETION_WAIT, request).await {
-            // A read's own error would claim that nothing was done.
-            Reply::Error(_) => Reply::error(
-                "TIMEOUT the index is dropped, but its documents may still be being deleted",
-            ),
-            reply => reply,
-        }
+/// The reply to a request that has been applied without an error.
+pub(super) async fn finish_index_change(
+    session: &mut Session,
+    reader: &Reader,
+    request: &Request,
+) -> Reply {
+    if !deletes(request) {
+        return Reply::Ok;
     }
+    match read_as(session, reader, &DELETION_WAIT, request).await {
+        // A read's own error would claim that nothing was done.
+        Reply::Error(_) => Reply::error(
+            "TIMEOUT the index is dropped, but its documents may still be being deleted",
+        ),
+        reply => reply,
+    }
+}
 
-    /// Runs the query of `spec` with the arguments of `request`.
-    async fn read_as(&mut self, spec: &'static Spec, request: &Request) -> Reply {
-        let read = Request {
-            spec,
-            grant: self.login.grant(),
-            ..request.clone()
-        };
-        match self.read_together(vec![read], Watched::new()).await.1 {
-            Ok(mut replies) => replies.pop().unwrap_or_else(internal),
-            Err(error) => error.into_reply(),
-        }
+/// Runs the query of `spec` with the arguments of `request`.
+async fn read_as(
+    session: &mut Session,
+    reader: &Reader,
+    spec: &'static Spec,
+    request: &Request,
+) -> Reply {
+    let read = Request {
+        spec,
+        grant: session.login.grant(),
+        ..request.clone()
+    };
+    match reader
+        .read_together(session, vec![read], Watched::new())
+        .await
+        .1
+    {
+        Ok(mut replies) => replies.pop().unwrap_or_else(internal),
+        Err(error) => error.into_reply(),
     }
 }
 

@@ -7,11 +7,10 @@ use kvd_core::resp::Reply;
 use kvd_core::{command, resp, storage};
 use tokio::time::Instant;
 
-use super::read_checks::{ReadAttempts, failed};
-use super::reads::INLINE_READS_MAX;
-use super::{Connection, Session};
+use super::Connection;
 use crate::node::Reading;
 use crate::server::proposed::BatchError;
+use crate::server::reads::{INLINE_READS_MAX, ReadAttempts, failed};
 use crate::server::replies::{BATCH_BYTES_MAX, OWN_BYTES};
 use crate::server::request::Request;
 
@@ -54,7 +53,7 @@ impl Connection {
             && requests.len() <= INLINE_READS_MAX
             && requests.iter().all(quick)
             && !self.session.settings.notify_keyspace_events.has_misses()
-            && self.session.shared.host.reads_are_fast()
+            && self.shared.host.reads_are_fast()
     }
 
     /// Executes reads up to the first whose reply does not fit in memory, copying each value once,
@@ -68,8 +67,10 @@ impl Connection {
         let mut attempts = ReadAttempts::new(self.session.read_level());
         let error = loop {
             let reading = match self
-                .session
-                .checked_view(&mut attempts, requests, false)
+                .shared
+                .reader
+                .views
+                .checked(&mut self.session, &mut attempts, requests, false)
                 .await
             {
                 Ok((reading, _)) => reading,
@@ -87,10 +88,10 @@ impl Connection {
             match ran {
                 Ok(ran) if attempts.must_repeat(ran.met_due) => self.socket.out.roll_back(&mark),
                 Ok(ran) if ran.order == 0 => return None,
-                Ok(ran) => return Some(self.session.note(requests, &ran, started)),
+                Ok(ran) => return Some(self.note(requests, &ran, started)),
                 Err(error) => {
                     self.socket.out.roll_back(&mark);
-                    break self.session.shared.read_failed(&error);
+                    break self.shared.host.read_failed(&error);
                 }
             }
         };
@@ -110,7 +111,7 @@ impl Connection {
         }
         let mut ran = Ran::default();
         let begin = self.socket.out.len();
-        let bytes_max = OWN_BYTES + self.session.shared.replies.room();
+        let bytes_max = OWN_BYTES + self.shared.reader.replies().room();
         let mut left = requests.iter();
         for answer in order {
             let bytes = self.socket.out.len() - begin;
@@ -176,7 +177,7 @@ impl Connection {
         }
         let mut call = Call {
             args: &request.args.slices(),
-            seed: self.session.shared.env.random.next(),
+            seed: self.shared.env.random.next(),
             room: REPLY_BYTES_MAX,
         };
         if spec.is_streamed() {
@@ -207,7 +208,9 @@ impl Connection {
         started: Instant,
     ) -> Answered {
         let replies = vec![reply.clone(); requests.len()];
-        self.session.count(requests, &replies, started);
+        self.shared
+            .stats
+            .count(&self.session, requests, &replies, started);
         for answer in order {
             self.put(answer.as_ref().unwrap_or(reply));
         }
@@ -216,14 +219,14 @@ impl Connection {
             order: order.len(),
         }
     }
-}
 
-impl Session {
     /// Records the statistics of inline reads.
     fn note(&self, requests: &[Request], ran: &Ran, started: Instant) -> Answered {
         let done = &requests[..ran.requests];
-        self.count_if(done, |n| ran.failed >> n & 1 == 1, started);
-        let metrics = &self.shared.metrics;
+        self.shared
+            .stats
+            .count_if(&self.session, done, |n| ran.failed >> n & 1 == 1, started);
+        let metrics = &self.shared.stats.metrics;
         metrics.looked_up(ran.lookups);
         for prefix in &ran.errors {
             metrics.error(prefix);

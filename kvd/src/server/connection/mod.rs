@@ -1,9 +1,10 @@
-//! One client connection and its event loop. The state that commands set is in `session`.
+//! One client connection and its event loop. It owns the socket, and passes its [`Session`] and
+//! its requests to the server's parts.
 //!
 //! The loop reads input (`socket`), parses and checks requests (`pipeline`, `authorization`), collects
-//! them (`batch`, `transaction`), executes them (`inline_reads`, `reads`, `writes`, `blocking`, or
-//! `dispatch` with the server's `handlers`) and writes the replies in request order. Every read takes
-//! its view through `read_checks`.
+//! them (`batch`), has them executed (`inline_reads`, `reads`, `writes`, `blocking`, `transaction` or
+//! `dispatch`) and writes the replies in request order. Push messages follow the pending replies, so
+//! a stale value never follows its invalidation.
 
 mod affinity;
 mod authorization;
@@ -17,20 +18,16 @@ mod inline_reads;
 mod pause;
 mod permissions;
 mod pipeline;
-mod read_checks;
 mod reads;
 mod redirect;
-mod session;
 mod slots;
 mod socket;
-mod stats;
 mod sync;
 mod transaction;
 mod writes;
 
 use std::future::{Future, poll_fn};
 use std::sync::Arc;
-use std::sync::atomic::Ordering::SeqCst;
 use std::task::Poll;
 use std::time::Duration;
 
@@ -43,11 +40,12 @@ use tokio::sync::broadcast;
 use self::affinity::Affinity;
 pub(super) use self::affinity::LastClient;
 use self::batch::Batch;
-pub(super) use self::session::Session;
+use self::slots::Placer;
 use self::socket::{Disconnected, Socket};
-use super::Shared;
 use super::clients::ClientEntry;
 use super::lobby::EarlyInput;
+use super::session::Session;
+use super::shared::Shared;
 use crate::env::{self, BoxFuture, Stream};
 use crate::push::Overflow;
 
@@ -60,8 +58,9 @@ const HALF_CLOSE_GRACE: Duration = Duration::from_secs(1);
 
 /// A client's socket, with the requests and replies in transit.
 pub(super) struct Connection {
+    shared: Arc<Shared>,
     session: Session,
-    settings_changes: u64,
+    settings_version: u64,
     socket: Socket,
     parser: RequestParser,
     /// The failure to confirm the users, which the rest of a pipeline shares instead of waiting again.
@@ -80,12 +79,12 @@ enum Event {
 
 impl Connection {
     pub(super) fn new(shared: Arc<Shared>, stream: Stream, entry: Arc<ClientEntry>) -> Self {
-        let settings_changes = shared.settings_changes.load(SeqCst);
-        let is_tls = stream.is_tls();
+        let settings_version = shared.settings.version();
         Connection {
-            socket: Socket::new(stream, entry.clone(), shared.metrics.clone()),
-            session: Session::new(shared, entry, is_tls),
-            settings_changes,
+            socket: Socket::new(stream, entry.clone(), shared.stats.metrics.clone()),
+            session: shared.new_session(entry),
+            shared,
+            settings_version,
             parser: RequestParser::new(resp::Limits::default()),
             confirmation: Ok(()),
             batch: Batch::default(),
@@ -118,17 +117,17 @@ impl Connection {
     /// Returns the runtime to continue on, or `None` when the connection is closed.
     async fn serve(&mut self) -> Result<Option<Handle>, Disconnected> {
         loop {
-            let changes = self.session.shared.settings_changes.load(SeqCst);
-            if changes != self.settings_changes {
-                (self.session.settings, self.settings_changes) =
-                    (self.session.shared.settings(), changes);
+            let changes = self.shared.settings.version();
+            if changes != self.settings_version {
+                (self.session.settings, self.settings_version) =
+                    (self.shared.settings.get(), changes);
             }
             self.confirmation = Ok(());
-            self.session.shared.access().notice_pause();
+            self.shared.logins.access.notice_pause();
             self.session.refresh_login();
             self.update_input_limits();
             let needed = self.process_input().await?;
-            if self.session.tracking.is_some() {
+            if self.session.tracker.is_on() {
                 self.session.entry.inbox.reads_answered();
             }
             if !self.session.closing {
@@ -137,20 +136,20 @@ impl Connection {
             }
             // On a stop, close right after a reply, before the client sends its next request.
             let is_idle = needed == 0 && !self.affinity.must_leave();
-            self.session.closing |= is_idle && self.session.shared.is_stopping();
+            self.session.closing |= is_idle && self.shared.clients.is_stopping();
             if self.session.closing || self.socket.has_overflowed() {
                 return Box::pin(self.close()).await.map(|()| None);
             }
             // Push messages can be large and come at any time, so they stay off the Raft thread.
-            let gets_pushes = self.session.subscriptions.any() || self.session.tracking.is_some();
-            let raft = || self.session.shared.host.leading_runtime();
+            let gets_pushes = self.session.subscriptions.any() || self.session.tracker.is_on();
+            let raft = || self.shared.host.leading_runtime();
             let next = self.affinity.next(|| raft().filter(|_| !gets_pushes));
             if next.is_some() {
                 return Ok(next);
             }
             self.wait_for_input(needed).await?;
             self.affinity
-                .record_input(&self.session.shared.last_client, self.session.entry.id);
+                .record_input(&self.shared.clients.last_active, self.session.entry.id);
         }
     }
 
@@ -178,7 +177,7 @@ impl Connection {
                     return filled.map_err(|_| Disconnected)?;
                 }
                 Event::Push => {
-                    self.session.refresh_doubtful_login().await;
+                    self.refresh_doubtful_login().await;
                     if self.deliver().is_err() || self.session.closing {
                         return Err(Disconnected);
                     }
@@ -201,8 +200,9 @@ impl Connection {
     }
 
     async fn next_event(&mut self, needed: usize) -> Result<Event, Disconnected> {
-        let (shared, entry, socket) = (&self.session.shared, &self.session.entry, &mut self.socket);
-        let mut line = std::pin::pin!(self.session.monitor.as_mut().map(broadcast::Receiver::recv));
+        let (shared, entry, socket) = (&self.shared, &self.session.entry, &mut self.socket);
+        let monitor = self.session.monitor.as_mut();
+        let mut line = std::pin::pin!(monitor.map(|monitor| monitor.lines.recv()));
         poll_fn(|cx| {
             // Checked first, so that a client whose input never pauses can be killed too.
             if entry.is_killed() {
@@ -219,7 +219,7 @@ impl Connection {
             entry.waker.register(cx.waker());
             if entry.is_killed() {
                 Poll::Ready(Err(Disconnected))
-            } else if shared.is_stopping() {
+            } else if shared.clients.is_stopping() {
                 Poll::Ready(Ok(Event::Stop))
             } else if entry.inbox.any() {
                 Poll::Ready(Ok(Event::Push))
@@ -248,10 +248,17 @@ impl Connection {
         work: impl Future<Output = T>,
         grace: Duration,
     ) -> Option<T> {
-        let stopping = self.session.shared.stopping.subscribe();
-        let done = self.socket.while_served(stopping, work, grace).await;
+        let clients = &self.shared.clients;
+        let done = self.socket.while_served(clients, work, grace).await;
         self.session.closing |= done.is_none();
         done
+    }
+
+    fn placer(&self) -> Placer<'_> {
+        Placer {
+            session: &self.session,
+            routing: &self.shared.routing,
+        }
     }
 
     /// Encodes a reply, unless CLIENT REPLY suppresses it.
@@ -265,7 +272,7 @@ impl Connection {
             }
         }
         if let Some(prefix) = reply.error_prefix() {
-            self.session.shared.metrics.error(prefix);
+            self.shared.stats.metrics.error(prefix);
         }
         resp::write(reply, self.session.protocol, &mut self.socket.out);
     }
@@ -306,15 +313,10 @@ impl Connection {
     }
 
     fn end(&mut self) {
-        self.session.stop_monitoring();
-        self.session.unsubscribe_all();
-        self.session.untrack();
+        self.session.stop_listening();
+        self.session.tracker.untrack();
         // Free the descriptor before the client's slot.
         drop(self.socket.take_stream());
-        self.session.shared.clients().remove(&self.session.entry.id);
+        self.shared.clients.all().remove(&self.session.entry.id);
     }
-}
-
-pub(super) fn internal() -> Reply {
-    Reply::error("ERR internal error")
 }

@@ -8,16 +8,16 @@ use kvd_core::command::{Flags, Role};
 use super::Connection;
 use super::socket::Disconnected;
 use crate::node::ReadLevel;
-use crate::server::Shared;
 use crate::server::request::Request;
+use crate::server::shared::Shared;
 use crate::{env, scripting};
 
 impl Connection {
     /// Waits while a pause holds this command. Returns false if the connection is to close.
     pub(super) async fn wait_for_pause(&mut self, request: &Request) -> Result<bool, Disconnected> {
-        let (shared, spec) = (self.session.shared.clone(), request.spec);
+        let (shared, spec) = (self.shared.clone(), request.spec);
         // CLIENT is exempt, so that a pause can be ended.
-        if !shared.pause.holds(true)
+        if !shared.clients.pause.holds(true)
             || spec.inherits(Flags::CLIENT_CONTROL)
             || self.session.entry.is_sentinel
         {
@@ -31,14 +31,14 @@ impl Connection {
         for request in requests {
             writes = writes || counts_as_write(&shared, request, self.session.last_write).await;
         }
-        if !shared.pause.holds(writes) {
+        if !shared.clients.pause.holds(writes) {
             return Ok(true);
         }
         self.execute_batch().await?;
         self.report_running(request);
         self.session.entry.info().paused = true;
         // No grace: the write of a client that gave up must not run when the pause ends.
-        let over = self.wait_with_grace(shared.pause.over(writes), Duration::ZERO);
+        let over = self.wait_with_grace(shared.clients.pause.over(writes), Duration::ZERO);
         let resumed = over.await.is_some();
         self.session.entry.info().paused = false;
         Ok(resumed)

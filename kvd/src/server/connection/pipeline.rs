@@ -8,13 +8,16 @@ use kvd_core::command::{Action, Effect, Role};
 use kvd_core::resp::{Parsed, Reply};
 use tokio::time::Instant;
 
+use super::Connection;
 use super::batch::Batch;
+use super::cut_off::CutOffGuard;
+use super::dispatch::parse_action;
+use super::redirect::{redirect_target, redirected};
 use super::slots::Hold;
 use super::socket::Disconnected;
-use super::transaction::Transaction;
-use super::{Connection, Session};
 use crate::node::ReadLevel;
 use crate::server::request::{Args, Ranges, Request};
+use crate::server::session::Transaction;
 
 /// The item at the front of the input.
 enum Next {
@@ -40,10 +43,7 @@ impl Connection {
             if let Some(request) = self.admit(args) {
                 self.route(request).await?;
             }
-            if self
-                .batch
-                .is_full(|| self.session.shared.host.has_indexes())
-            {
+            if self.batch.is_full(|| self.shared.host.has_indexes()) {
                 self.execute_batch().await?;
             }
         }
@@ -98,7 +98,7 @@ impl Connection {
     /// The rare waits are boxed, because this future is created for every request.
     async fn route(&mut self, mut request: Request) -> Result<(), Disconnected> {
         let spec = request.spec;
-        if self.session.shared.pause.any() && !Box::pin(self.wait_for_pause(&request)).await? {
+        if self.shared.clients.pause.any() && !Box::pin(self.wait_for_pause(&request)).await? {
             return Ok(());
         }
         if request.level > self.session.level && !Box::pin(self.check_level(&request)).await {
@@ -116,12 +116,12 @@ impl Connection {
             return Ok(());
         }
         let bytes = request.bytes();
-        let bytes_max = self.session.shared.host.limits().group_bytes_max;
+        let bytes_max = self.shared.host.limits().group_bytes_max;
         if bytes > bytes_max {
             let text = format!("ERR request is longer than {bytes_max} bytes (max-entry-bytes)");
             self.reject(Reply::error(text));
         } else if self.session.transaction.is_some()
-            && let Err(reply) = self.session.place_queued(&request)
+            && let Err(reply) = self.placer().place_queued(&request)
         {
             self.reject(reply);
         } else if let Some(transaction) = &mut self.session.transaction
@@ -130,17 +130,17 @@ impl Connection {
             self.batch.push_reply(transaction.push(request, bytes_max));
             self.session.report_state(spec.name);
         } else if is_data {
-            self.session.feed_monitors(&request);
+            self.shared.stats.feed_monitors(&self.session, &request);
             if let Some(command) = request.blocking() {
                 Box::pin(self.execute_batch()).await?;
-                let guard = self.session.guard(self.session.needs_quorum(spec));
+                let guard = CutOffGuard::new(&self.session, self.session.needs_quorum(spec));
                 let executed = Box::pin(self.execute_blocking(request, command));
                 return guard.run(executed).await?;
             }
             if !self.batch.accepts(&request, bytes, bytes_max) {
                 Box::pin(self.execute_batch()).await?;
             }
-            self.session.track_batched(&request);
+            self.session.tracker.track_batched(&request);
             self.session.reset_caching_flag(Some(spec));
             self.batch.push(request, bytes);
             // The next request must find the documents of a dropped index gone.
@@ -159,8 +159,7 @@ impl Connection {
     ) -> Result<bool, Disconnected> {
         match self.session.uses_leader(request.spec) {
             true => {
-                self.session
-                    .guard(true)
+                CutOffGuard::new(&self.session, true)
                     .run(pin!(self.readmit(request)))
                     .await?
             }
@@ -173,13 +172,12 @@ impl Connection {
         // Monitors see EXEC after the commands that it ran.
         let is_exec = request.spec.is(Role::Exec);
         if !is_exec {
-            self.session.feed_monitors(&request);
+            self.shared.stats.feed_monitors(&self.session, &request);
         }
-        let mut action = match self.session.action(&request) {
+        let mut action = match parse_action(&self.session, &request) {
             // A plain reply, such as that of PING, does not end the batch.
             Action::Effect(Effect::Reply(reply)) => {
-                self.session
-                    .finish_session(&request, reply.is_error(), Duration::ZERO);
+                self.finish_session(&request, reply.is_error(), Duration::ZERO);
                 self.batch.push_reply(reply);
                 return Ok(());
             }
@@ -188,29 +186,28 @@ impl Connection {
         self.execute_batch().await?;
         self.report_running(&request);
         let started = Instant::now();
-        if self.session.shared.routing.any() {
+        if self.shared.routing.any() {
             let (requests, hold) = (std::slice::from_ref(&request), &mut Hold::default());
-            if let Err(reply) = self.session.place_together(requests, hold).await {
+            if let Err(reply) = self.placer().place_together(requests, hold).await {
                 action = Action::Effect(Effect::Reply(reply));
             }
         }
         let guard = self
             .session
             .uses_leader(request.spec)
-            .then(|| self.session.guard(true));
+            .then(|| CutOffGuard::new(&self.session, true));
         let performed = Box::pin(self.perform(action));
         let reply = match guard {
             Some(guard) => guard.run(performed).await?,
             None => performed.await,
         };
         if is_exec {
-            self.session.feed_monitors(&request);
+            self.shared.stats.feed_monitors(&self.session, &request);
         }
-        self.session.settings = self.session.shared.settings();
+        self.session.settings = self.shared.settings.get();
         self.update_input_limits();
         let failed = reply.as_ref().is_some_and(Reply::is_error);
-        self.session
-            .finish_session(&request, failed, started.elapsed());
+        self.finish_session(&request, failed, started.elapsed());
         if let Some(reply) = reply {
             self.put(&reply);
         }
@@ -223,18 +220,18 @@ impl Connection {
             return Ok(());
         }
         let mut batch = std::mem::take(&mut self.batch);
-        if self.session.shared.routing.any() {
+        if self.shared.routing.any() {
             let (requests, order) = (&mut batch.requests, &mut batch.order);
             Box::pin(
-                self.session
+                self.placer()
                     .place_all(requests, order, &mut Hold::default()),
             )
             .await;
             batch.count_reads();
         }
         let needs_leader = batch.has_writes() || self.session.read_level() != ReadLevel::Local;
-        if needs_leader && let Some(leader) = self.session.redirect_target() {
-            batch.resolve(|request| self.session.redirected(request, &leader));
+        if needs_leader && let Some(leader) = redirect_target(&self.session, &*self.shared.host) {
+            batch.resolve(|request| redirected(&self.session, request, &leader));
         }
         if let (Some(last), Some(None)) = (batch.requests.last(), batch.order.last()) {
             self.session.entry.info().command = last.spec.name;
@@ -242,10 +239,11 @@ impl Connection {
         let Some(first) = batch.requests.first() else {
             return Box::pin(self.execute_requests(batch)).await;
         };
-        let guard = self
-            .session
-            .guard(batch.has_writes() || self.session.needs_quorum(first.spec));
-        if self.session.has_tracked_scripts() {
+        let guard = CutOffGuard::new(
+            &self.session,
+            batch.has_writes() || self.session.needs_quorum(first.spec),
+        );
+        if self.session.tracker.has_tracked_scripts() {
             let executed = Box::pin(self.execute_tracked_scripts(batch));
             return guard.run(executed).await?;
         }
@@ -254,10 +252,13 @@ impl Connection {
 
     /// What scripts read is known only afterwards, so a probe covers all keys meanwhile.
     async fn execute_tracked_scripts(&mut self, batch: Batch) -> Result<(), Disconnected> {
-        let shared = self.session.shared.clone();
-        let probe = self.session.probe_scripts(&shared.host.audience().tracking);
+        let shared = self.shared.clone();
+        let probe = self
+            .session
+            .tracker
+            .probe_scripts(&shared.host.audience().tracking);
         let result = self.execute_requests(batch).await;
-        self.session.settle_scripts(probe);
+        self.session.tracker.settle_scripts(probe);
         result
     }
 
@@ -267,31 +268,22 @@ impl Connection {
             false => self.execute_reads(batch).await,
         }
     }
-}
 
-impl Session {
-    fn finish_session(&mut self, request: &Request, failed: bool, took: Duration) {
-        self.report_state(request.spec.name);
-        let metrics = &self.shared.metrics;
-        metrics.ran(request.spec, 1, usize::from(failed), took);
-        self.record_slow(std::slice::from_ref(request), took);
-        self.reset_caching_flag(Some(request.spec));
+    /// Updates CLIENT LIST for a command that may take long.
+    pub(super) fn report_running(&self, request: &Request) {
+        self.socket.report_buffers();
+        let mut info = self.session.entry.info();
+        (info.command, info.command_bytes) = (request.spec.name, request.bytes());
+        info.last = Instant::now();
     }
 
-    /// Parses a session command.
-    pub(super) fn action(&self, request: &Request) -> Action {
-        match self.subscriber_pong(request) {
-            Some(pong) => Action::Effect(Effect::Reply(pong)),
-            None => match self
-                .settings
-                .renames
-                .action(request.spec, &request.args.slices())
-            {
-                Some(Action::Select(db)) if db == self.db => {
-                    Action::Effect(Effect::Reply(Reply::Ok))
-                }
-                action => action.expect("the caller passes only session commands"),
-            },
-        }
+    fn finish_session(&mut self, request: &Request, failed: bool, took: Duration) {
+        self.session.report_state(request.spec.name);
+        let metrics = &self.shared.stats.metrics;
+        metrics.ran(request.spec, 1, usize::from(failed), took);
+        self.shared
+            .stats
+            .record_slow(&self.session, std::slice::from_ref(request), took);
+        self.session.reset_caching_flag(Some(request.spec));
     }
 }

@@ -12,10 +12,10 @@ use kvd_core::keyspace::{SlotUse, Verdict};
 use kvd_core::resp::Reply;
 use tokio::time::{Instant, sleep, timeout_at};
 
-use super::Session;
 use super::batch::resolve;
-use crate::routing::{Table, still_checking};
+use crate::routing::{Routing, Table, still_checking};
 use crate::server::request::Request;
+use crate::server::session::Session;
 
 /// The longest pause before a misplaced request is tried again, in milliseconds.
 const BACKOFF_MS_MAX: u64 = 20;
@@ -39,11 +39,18 @@ impl Hold {
 
 type Need = (&'static Spec, Result<SlotUse, Reply>);
 
-impl Session {
+/// Decides where the requests of one client execute.
+#[derive(Clone, Copy)]
+pub(super) struct Placer<'a> {
+    pub(super) session: &'a Session,
+    pub(super) routing: &'a Routing,
+}
+
+impl Placer<'_> {
     /// Waits while a move or the check at a start holds any of the requests. Then returns the reply of
     /// each that is not to be executed here.
-    async fn place(&self, needs: &[Need], hold: &mut Hold) -> Vec<Option<Reply>> {
-        let routing = &self.shared.routing;
+    async fn place(self, needs: &[Need], hold: &mut Hold) -> Vec<Option<Reply>> {
+        let routing = self.routing;
         let mut table = routing.shared();
         let is_held = |table: &Table| {
             let is_held = |(spec, wanted): &Need| match table.is_checking() {
@@ -61,7 +68,7 @@ impl Session {
             }
             let until = *hold
                 .until
-                .get_or_insert(Instant::now() + self.settings.hold);
+                .get_or_insert(Instant::now() + self.session.settings.hold);
             let mut changes = routing.changes();
             drop(
                 timeout_at(
@@ -88,7 +95,7 @@ impl Session {
 
     /// `Err` is the reply of a request that this shard will not execute.
     fn judge(
-        &self,
+        self,
         table: &Table,
         spec: &Spec,
         wanted: &Result<SlotUse, Reply>,
@@ -98,9 +105,9 @@ impl Session {
         if table.fence.is_some() || table.is_checking() {
             let is_allowed = match wanted {
                 // READONLY asks for stale data, which lets an operator look into a restored copy.
-                SlotUse::Read(_) => self.readonly && verdict == Verdict::Serve,
+                SlotUse::Read(_) => self.session.readonly && verdict == Verdict::Serve,
                 SlotUse::None if spec.is_write() => spec.has(Flags::ADMIN),
-                SlotUse::None => self.readonly || !spec.has(Flags::INTERPRETED),
+                SlotUse::None => self.session.readonly || !spec.has(Flags::INTERPRETED),
                 _ => false,
             };
             return match &table.fence {
@@ -112,9 +119,8 @@ impl Session {
         match verdict {
             Verdict::Elsewhere(slot) => {
                 Err(self
-                    .shared
                     .routing
-                    .redirect(&table.state, slot, self.is_tls))
+                    .redirect(&table.state, slot, self.session.entry.is_tls))
             }
             verdict => Ok(verdict),
         }
@@ -122,7 +128,7 @@ impl Session {
 
     /// Replaces the requests that are not to be executed here by their replies in `order`.
     pub(super) async fn place_all(
-        &self,
+        self,
         requests: &mut Vec<Request>,
         order: &mut [Option<Reply>],
         hold: &mut Hold,
@@ -134,12 +140,12 @@ impl Session {
 
     /// The same for requests that are executed as a whole, and so must share a slot.
     pub(super) async fn place_together(
-        &self,
+        self,
         requests: &[Request],
         hold: &mut Hold,
     ) -> Result<(), Reply> {
         let needs = Vec::from_iter(requests.iter().map(|it| (it.spec, it.slot_use())));
-        if self.shared.routing.shared().is_some() {
+        if self.routing.shared().is_some() {
             let mut uses = needs.iter().map(|(_, wanted)| wanted.clone());
             uses.try_fold(SlotUse::None, |all, wanted| combined(all, wanted?))?;
         }
@@ -148,8 +154,8 @@ impl Session {
     }
 
     /// Checks a request that is being queued. Only EXEC waits for a move.
-    pub(super) fn place_queued(&self, request: &Request) -> Result<(), Reply> {
-        match self.shared.routing.shared() {
+    pub(super) fn place_queued(self, request: &Request) -> Result<(), Reply> {
+        match self.routing.shared() {
             Some(table) => self
                 .judge(&table, request.spec, &request.slot_use())
                 .map(drop),

@@ -26,7 +26,7 @@ use tokio::time::{Instant, timeout, timeout_at};
 
 use crate::env::Stream;
 use crate::metrics::Metrics;
-use crate::server::clients::ClientEntry;
+use crate::server::clients::{ClientEntry, Clients};
 
 /// Input buffers grow in steps of this size, whatever length a request announces.
 const INPUT_STEP: usize = 64 << 10;
@@ -82,14 +82,13 @@ enum InputMode {
     Overflowed,
 }
 
-enum Progress {
+enum Transferred {
     Sent,
     Received,
 }
 
 impl Socket {
     pub(super) fn new(stream: Stream, entry: Arc<ClientEntry>, metrics: Arc<Metrics>) -> Self {
-        entry.info().descriptor = stream.descriptor();
         Socket {
             stream,
             entry,
@@ -254,21 +253,21 @@ impl Socket {
 
     /// Waits for one write or, with `read_ahead`, one read. Fails when the client is killed, or has
     /// fallen too far behind its push messages.
-    async fn transfer(&mut self, read_ahead: bool) -> Result<Progress, Disconnected> {
+    async fn transfer(&mut self, read_ahead: bool) -> Result<Transferred, Disconnected> {
         poll_fn(|cx| {
             self.entry.waker.register(cx.waker());
             if self.entry.is_killed() {
                 return Poll::Ready(Err(Disconnected));
             }
             if self.has_output() && self.poll_send(cx)?.is_ready() {
-                return Poll::Ready(Ok(Progress::Sent));
+                return Poll::Ready(Ok(Transferred::Sent));
             }
             if self.has_output() && self.entry.inbox.has_overflown() {
                 tracing::warn!(client = %self.entry.addr, "closing a slow subscriber");
                 return Poll::Ready(Err(Disconnected));
             }
             if read_ahead && !self.eof {
-                return self.poll_read_ahead(cx).map_ok(|()| Progress::Received);
+                return self.poll_read_ahead(cx).map_ok(|()| Transferred::Received);
             }
             Poll::Pending
         })
@@ -276,14 +275,14 @@ impl Socket {
     }
 
     /// Like [`Self::transfer`], reading ahead within the query buffer limit.
-    async fn transfer_within_limit(&mut self) -> Result<Progress, Disconnected> {
+    async fn transfer_within_limit(&mut self) -> Result<Transferred, Disconnected> {
         if !self.is_full() {
             return self.transfer(true).await;
         }
         let sent = timeout(OVERFLOW_AFTER, self.transfer(false)).await;
         sent.unwrap_or_else(|_| {
             self.overflow();
-            Ok(Progress::Received)
+            Ok(Transferred::Received)
         })
     }
 
@@ -320,13 +319,13 @@ impl Socket {
             // Discarded input is no progress, or a client that only writes would never be closed.
             let input_counts = self.mode == InputMode::Keep;
             match timeout_at(deadline, self.transfer_within_limit()).await {
-                Ok(Ok(Progress::Sent)) => return Ok(()),
-                Ok(Ok(Progress::Received)) if input_counts => deadline = self.stall_deadline(),
+                Ok(Ok(Transferred::Sent)) => return Ok(()),
+                Ok(Ok(Transferred::Received)) if input_counts => deadline = self.stall_deadline(),
                 // The output limit decides how long a subscriber may pause.
                 Err(_) if input_counts && self.entry.kind() == ClientKind::PubSub => {
                     deadline = self.stall_deadline();
                 }
-                Ok(Ok(Progress::Received)) | Err(_) => {}
+                Ok(Ok(Transferred::Received)) | Err(_) => {}
                 Ok(Err(error)) => return Err(error),
             }
         }
@@ -353,14 +352,14 @@ impl Socket {
     /// Like [`unless_gone`](Self::unless_gone), and also drops `work` when the server stops.
     pub(super) async fn while_served<T>(
         &mut self,
-        mut stopping: tokio::sync::watch::Receiver<bool>,
+        clients: &Clients,
         work: impl Future<Output = T>,
         grace: Duration,
     ) -> Option<T> {
         tokio::select! {
             biased;
             done = self.unless_gone(work, grace) => done,
-            _ = stopping.wait_for(|stop| *stop) => None,
+            () = clients.stopped() => None,
         }
     }
 

@@ -3,8 +3,7 @@
 use std::pin::pin;
 use std::time::Duration;
 
-use kvd_core::command::session::sync::{self, SyncOption};
-use kvd_core::rdb::export;
+use kvd_core::command::session::sync;
 use kvd_core::resp::Reply;
 use tokio::time::timeout;
 
@@ -15,39 +14,13 @@ use crate::server::download::Download;
 /// While the file is written, the client gets a newline this often, so that it does not time out.
 const KEEPALIVE: Duration = Duration::from_secs(1);
 
-/// The options that REPLCONF has set.
-#[derive(Default)]
-pub(crate) struct SyncSettings {
-    rdb_only: bool,
-    wants_summary: bool,
-    file: export::Options,
-}
-
-impl SyncSettings {
-    pub(crate) fn set(&mut self, options: &[SyncOption]) {
-        for option in options {
-            match *option {
-                SyncOption::RdbOnly(on) => self.rdb_only = on,
-                SyncOption::Summary => self.wants_summary = true,
-                SyncOption::Shards => self.file.needs_all_slots = true,
-                SyncOption::Valkey => self.file.dialect = export::Dialect::Valkey,
-                SyncOption::ShortBacklen(on) => self.file.short_backlens = on,
-                SyncOption::Filter { functions } => {
-                    self.file.omit_keys = true;
-                    self.file.omit_functions = !functions;
-                }
-            }
-        }
-    }
-}
-
 impl Connection {
     /// Returns a reply only if there is no file to send.
     pub(super) async fn sync(&mut self) -> Option<Reply> {
         if !self.session.sync.rdb_only {
             return Some(sync::refusal());
         }
-        let host = self.session.shared.host.clone();
+        let host = self.shared.host.clone();
         let mut export = pin!(host.export(self.session.sync.file));
         let (summary, spool) = loop {
             match self
@@ -67,7 +40,7 @@ impl Connection {
             self.put(&Reply::simple(summary));
         }
         let bytes = spool.bytes;
-        let file = Download::new(spool, self.session.shared.downloads.clone());
+        let file = self.shared.operations.downloads.offer(spool);
         let complete = self.send_file(&file, bytes).await.is_ok();
         file.delete().await;
         tracing::info!(client = %self.session.entry.addr, bytes, complete, "RDB transfer ended");
@@ -80,7 +53,7 @@ impl Connection {
         self.socket.out.put(format!("${bytes}\r\n").as_bytes());
         let mut offset = 0;
         while offset < bytes {
-            if self.session.shared.is_stopping() || self.session.entry.is_killed() {
+            if self.shared.clients.is_stopping() || self.session.entry.is_killed() {
                 return Err(Disconnected);
             }
             let piece = file.read(offset).await.ok_or(Disconnected)?;

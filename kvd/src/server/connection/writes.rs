@@ -1,41 +1,35 @@
 //! Executes requests that include a write by proposing them as one command batch.
 
-use kvd_core::command::{self, Flags};
-use kvd_core::keyspace::Db;
-use kvd_core::level::DATA_TYPES_LEVEL;
 use kvd_core::resp::Reply;
 use tokio::time::Instant;
 
+use super::Connection;
 use super::batch::{Batch, resolve};
+use super::indexes::finish_index_change;
 use super::slots::Hold;
 use super::socket::Disconnected;
-use super::transaction::Watched;
-use super::{Connection, Session, internal};
-use crate::raft::apply::scripts::rehearsal::has_scripts;
-use crate::raft::entry::{Group, GroupBuilder, Rule};
-use crate::server::host::Condition;
-use crate::server::proposed::{BatchError, Extent, Proposed};
-use crate::server::request::Request;
-
-/// Whether apply may execute only the first requests of a batch; see `apply::entries::deferral`.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Division {
-    Allowed,
-    Forbidden,
-}
+use crate::server::host::internal;
+use crate::server::proposed::{BatchError, Extent};
+use crate::server::session::Watched;
+use crate::server::writes::Division;
 
 impl Connection {
     pub(super) async fn execute_writes(&mut self, mut batch: Batch) -> Result<(), Disconnected> {
         let (requests, started, mut hold) = (&mut batch.requests, Instant::now(), Hold::default());
         let mut replies = loop {
             let watched = &Watched::new();
-            let proposed = self
-                .session
-                .propose_as(Division::Allowed, requests.iter(), watched);
+            let proposed = self.shared.writer.propose_as(
+                &mut self.session,
+                Division::Allowed,
+                requests.iter(),
+                watched,
+            );
             break match proposed.await {
                 Ok((Extent::Part, replies)) => {
                     let (done, protocol) = (&requests[..replies.len()], self.session.protocol);
-                    self.session.count(done, &replies, started);
+                    self.shared
+                        .stats
+                        .count(&self.session, done, &replies, started);
                     let mut replies = replies.into_iter();
                     resolve(requests, &mut batch.order, |request| {
                         Some(request.shaped(replies.next()?, protocol))
@@ -46,7 +40,7 @@ impl Connection {
                 Err(BatchError::Misplaced) => {
                     Box::pin(hold.back_off()).await;
                     Box::pin(
-                        self.session
+                        self.placer()
                             .place_all(requests, &mut batch.order, &mut hold),
                     )
                     .await;
@@ -56,7 +50,12 @@ impl Connection {
                     Vec::new()
                 }
                 Err(BatchError::DiskFull(error)) => {
-                    Box::pin(self.session.retry_without_growth(requests, &error)).await
+                    Box::pin(self.shared.writer.retry_without_growth(
+                        &mut self.session,
+                        requests,
+                        &error,
+                    ))
+                    .await
                 }
                 Err(error) => vec![error.into_reply(); requests.len()],
             };
@@ -64,9 +63,16 @@ impl Connection {
         if let (Some(last), Some(reply @ Reply::Ok)) = (requests.last(), replies.last_mut())
             && last.changes_index()
         {
-            *reply = Box::pin(self.session.finish_index_change(last)).await;
+            *reply = Box::pin(finish_index_change(
+                &mut self.session,
+                &self.shared.reader,
+                last,
+            ))
+            .await;
         }
-        self.session.count(requests, &replies, started);
+        self.shared
+            .stats
+            .count(&self.session, requests, &replies, started);
         let protocol = self.session.protocol;
         let mut replies = requests.iter().zip(replies);
         for known in batch.order {
@@ -81,180 +87,4 @@ impl Connection {
         }
         Ok(())
     }
-}
-
-impl Session {
-    /// Returns one reply per request.
-    pub(super) async fn propose<'r>(
-        &mut self,
-        requests: impl Iterator<Item = &'r Request> + Clone,
-        watched: &Watched,
-    ) -> Result<Vec<Reply>, BatchError> {
-        let proposed = self.propose_as(Division::Forbidden, requests, watched);
-        proposed.await.map(|(_, replies)| replies)
-    }
-
-    /// Returns the replies of the requests that were executed.
-    async fn propose_as<'r>(
-        &mut self,
-        division: Division,
-        requests: impl Iterator<Item = &'r Request> + Clone,
-        watched: &Watched,
-    ) -> Result<(Extent, Vec<Reply>), BatchError> {
-        // The first request was allowed by the oldest version of the user.
-        let grant = requests.clone().next().and_then(|first| first.grant);
-        match self
-            .propose_once(division, requests.clone(), watched, grant)
-            .await
-        {
-            Err(BatchError::UserChanged) => {
-                let retried = self.retry_with_current_user(requests.collect(), watched);
-                Ok((Extent::Whole, Box::pin(retried).await?))
-            }
-            result => result,
-        }
-    }
-
-    /// The confirmed users include every change that was acknowledged before the requests arrived, so
-    /// the leader need not check again.
-    async fn retry_with_current_user(
-        &mut self,
-        requests: Vec<&Request>,
-        watched: &Watched,
-    ) -> Result<Vec<Reply>, BatchError> {
-        self.shared.host.ensure(Condition::UsersConfirmed).await?;
-        self.refresh_login();
-        let (mut allowed, mut denials) = (Vec::new(), Vec::new());
-        for request in requests {
-            let denial = self.recheck(request).err();
-            allowed.extend(denial.is_none().then_some(request));
-            denials.push(denial);
-        }
-        let replies = match allowed.is_empty() {
-            true => Vec::new(),
-            false => {
-                self.propose_once(Division::Forbidden, allowed.into_iter(), watched, None)
-                    .await?
-                    .1
-            }
-        };
-        Ok(interleave(denials, replies))
-    }
-
-    async fn propose_once<'r>(
-        &mut self,
-        division: Division,
-        requests: impl Iterator<Item = &'r Request> + Clone,
-        watched: &Watched,
-        grant: Option<u64>,
-    ) -> Result<(Extent, Vec<Reply>), BatchError> {
-        let (mut group, selects) = encode(requests.clone(), watched);
-        group.grant = grant;
-        group.author = self.author();
-        group.caller = self.script_caller(requests.clone());
-        // A tracking client's scripts add a reply, which only its place distinguishes from a command's.
-        if division == Division::Allowed
-            && self.shared.host.has_indexes()
-            && (group.author.is_none() || !has_scripts([&group]))
-        {
-            group.set_divisible();
-        }
-        let commands = group.len();
-        let proposed = self.shared.host.propose(group).await;
-        self.record_write(proposed.index());
-        let (extent, mut replies) = match proposed {
-            Proposed::Executed {
-                extent,
-                replies,
-                script_reads,
-                ..
-            } => {
-                self.note_script_reads(&script_reads);
-                (extent, replies)
-            }
-            Proposed::Skipped { reason, .. } | Proposed::Failed(reason) => return Err(reason),
-        };
-        if !selects.is_empty() {
-            let mut is_select =
-                (0..commands).map(|position| selects.binary_search(&position).is_ok());
-            replies.retain(|_| is_select.next() == Some(false));
-        }
-        // As in Redis, the clients that a write unblocks come before the writer's next command.
-        if self.shared.awaited().any() && self.signal_written(requests) {
-            Box::pin(self.shared.yield_to_waiters()).await;
-        }
-        Ok((extent, replies))
-    }
-
-    /// Returns whether a client waits for a key that these requests have written. A follower may
-    /// not have applied them yet, so this cannot rely on the signals of the apply worker.
-    fn signal_written<'r>(&self, requests: impl Iterator<Item = &'r Request>) -> bool {
-        let mut awaited = false;
-        for request in requests.filter(|request| request.spec.is_write()) {
-            let args = request.args.slices();
-            let (spec, args) = command::unwrapped(request.spec, &args);
-            awaited |= self
-                .shared
-                .awaited()
-                .signal(spec.keys_of(args).map(|key| (request.db, key)));
-        }
-        awaited
-    }
-
-    /// A pipeline is not atomic, so a full disk must refuse only its commands that may grow the
-    /// data. Proposes the others again.
-    async fn retry_without_growth(&mut self, requests: &[Request], refusal: &Reply) -> Vec<Reply> {
-        fn is_allowed(request: &&Request) -> bool {
-            !request.spec.has(Flags::DENYOOM)
-        }
-        let allowed = requests.iter().filter(is_allowed);
-        let retried = match allowed.clone().count() {
-            0 => Vec::new(),
-            count => {
-                let proposed = self.propose(allowed, &Watched::new()).await;
-                proposed.unwrap_or_else(|error| vec![error.into_reply(); count])
-            }
-        };
-        let refused = |request| (!is_allowed(&request)).then(|| refusal.clone());
-        interleave(requests.iter().map(refused), retried)
-    }
-}
-
-/// Fills the gaps between the `known` replies with those of the commands that were `executed`.
-fn interleave(known: impl IntoIterator<Item = Option<Reply>>, executed: Vec<Reply>) -> Vec<Reply> {
-    let mut executed = executed.into_iter();
-    let reply = |known: Option<Reply>| known.or_else(|| executed.next()).unwrap_or_else(internal);
-    known.into_iter().map(reply).collect()
-}
-
-/// Builds a command batch. Also returns the positions of the SELECT commands that it inserted.
-fn encode<'r>(
-    requests: impl Iterator<Item = &'r Request> + Clone,
-    watched: &Watched,
-) -> (Group, Vec<usize>) {
-    let mut builder = GroupBuilder::new(Rule::Each);
-    builder.reserve(requests.clone().map(Request::bytes).sum());
-    for ((_, key), token) in watched {
-        builder.require(key, *token);
-    }
-    let (first_db, level) = requests
-        .clone()
-        .next()
-        .map_or((Db::FIRST, 0), |first| (first.db, first.level));
-    // A leading SELECT keeps the null array of a lone command, such as BLPOP, from looking like an
-    // abort. It also subjects the tokens of other databases to the check of the feature level.
-    let leads_with_select = watched
-        .keys()
-        .any(|(db, _)| level >= DATA_TYPES_LEVEL || *db != Db::FIRST);
-    let (mut selected, mut selects) = ((!leads_with_select).then_some(first_db), Vec::new());
-    for request in requests {
-        if selected.replace(request.db) != Some(request.db) {
-            selects.push(builder.len());
-            builder.command(&["SELECT", &request.db.to_string()]);
-        }
-        builder.command(&request.args.slices());
-    }
-    let mut group = builder.finish();
-    group.db = first_db;
-    (group, selects)
 }

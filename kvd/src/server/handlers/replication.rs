@@ -1,6 +1,5 @@
 //! Commands about replication: topology, membership, leadership and WAIT.
 
-use std::sync::atomic::Ordering::SeqCst;
 use std::time::Duration;
 
 use kvd_core::command::session::effect::{Cluster, Successor, Unblocked};
@@ -8,181 +7,194 @@ use kvd_core::keyspace::Phase;
 use kvd_core::resp::Reply;
 use tokio::time::{Instant, sleep, timeout};
 
+use crate::env::Env;
 use crate::node::{JoinRequest, ReadLevel, Role, Status};
-use crate::routing::Table;
+use crate::routing::{Routing, Table};
 use crate::server::clients::unblocked_error;
 use crate::server::cluster;
-use crate::server::connection::{Session, internal};
-use crate::server::host::Admin;
+use crate::server::cut_off::CutOff;
+use crate::server::host::{Admin, Host, internal};
+use crate::server::session::Session;
+use crate::server::settings::LiveSettings;
 use crate::server::topology::Topology;
 
 const SIGHTING_POLL: Duration = Duration::from_millis(2);
 
-impl Session {
-    /// WAIT, which CLIENT UNBLOCK can end.
-    pub(super) async fn wait(&mut self, replicas: u64, timeout: Option<Duration>) -> Reply {
-        let (host, index) = (&*self.shared.host, self.last_write);
-        let count = |patience| {
-            host.administer(Admin::CountReplicas {
-                index,
-                wanted: replicas,
-                patience,
-            })
-        };
-        let unblocked = tokio::select! {
-            biased;
-            Ok(with) = self.entry.block() => with,
-            holders = count(timeout) => return holders,
-        };
-        match unblocked {
-            Unblocked::Timeout => count(Some(Duration::ZERO)).await,
-            Unblocked::Error => unblocked_error(),
+/// WAIT, which CLIENT UNBLOCK can end.
+pub(super) async fn wait(
+    session: &Session,
+    host: &dyn Host,
+    replicas: u64,
+    timeout: Option<Duration>,
+) -> Reply {
+    let index = session.last_write;
+    let count = |patience| {
+        host.administer(Admin::CountReplicas {
+            index,
+            wanted: replicas,
+            patience,
+        })
+    };
+    let unblocked = tokio::select! {
+        biased;
+        Ok(with) = session.entry.block() => with,
+        holders = count(timeout) => return holders,
+    };
+    match unblocked {
+        Unblocked::Timeout => count(Some(Duration::ZERO)).await,
+        Unblocked::Error => unblocked_error(),
+    }
+}
+
+pub(super) async fn wait_aof(
+    session: &Session,
+    host: &dyn Host,
+    replicas: u64,
+    timeout: Option<Duration>,
+) -> Reply {
+    match wait(session, host, replicas, timeout).await {
+        holders @ Reply::Int(_) => Reply::Array(vec![Reply::Int(1), holders]),
+        error => error,
+    }
+}
+
+pub(super) async fn topology(
+    session: &mut Session,
+    host: &dyn Host,
+    routing: &Routing,
+    settings: &LiveSettings,
+    env: &Env,
+    what: Cluster,
+) -> Reply {
+    session.cluster_aware = true;
+    // The topology needs a leader. INFO and MYID are for diagnosis, so they do not wait for
+    // one.
+    let status = match what {
+        Cluster::Info | Cluster::MyId => Ok(host.status()),
+        _ => host.topology(settings.get().hold).await,
+    };
+    let wall_ms = env.clock.wall_ms();
+    let is_local = matches!(what, Cluster::Info | Cluster::MyId);
+    if !is_local && status.is_ok() && routing.any() {
+        // A follower's map must have the moves that were acknowledged.
+        drop(host.read(ReadLevel::Linearizable, 0).await);
+        // Just after a start or an addition, it would have to guess a primary.
+        let deadline = Instant::now() + session.settings.election_timeout;
+        let is_checking = || routing.shared().is_some_and(|table| table.is_checking());
+        while (routing.has_unseen_shard() || is_checking()) && Instant::now() < deadline {
+            sleep(SIGHTING_POLL).await;
         }
     }
-
-    pub(super) async fn wait_aof(&mut self, replicas: u64, timeout: Option<Duration>) -> Reply {
-        match self.wait(replicas, timeout).await {
-            holders @ Reply::Int(_) => Reply::Array(vec![Reply::Int(1), holders]),
-            error => error,
-        }
+    let has_leader = status.as_ref().is_ok_and(|it| it.leader.is_some());
+    if matches!(what, Cluster::Info) && has_leader && routing.shared().is_some() {
+        let _ = timeout(
+            4 * session.settings.election_timeout,
+            await_arrivals(host, routing),
+        )
+        .await;
     }
+    let table = routing.shared();
+    if let Some(fence) = table
+        .as_ref()
+        .and_then(|it| it.fence.clone())
+        .filter(|_| !is_local)
+    {
+        return fence;
+    }
+    match status {
+        Ok(status) => {
+            let own = cluster::for_transport(host, status, session.entry.is_tls);
+            let topology = Topology::new(own, table.as_deref(), routing, session.entry.is_tls);
+            cluster::reply(&what, &topology, wall_ms, session.entry.is_tls)
+        }
+        Err(reply) => reply,
+    }
+}
 
-    pub(super) async fn cluster(&mut self, what: Cluster) -> Reply {
-        let host = &self.shared.host;
-        self.cluster_aware = true;
-        // The topology needs a leader. INFO and MYID are for diagnosis, so they do not wait for
-        // one.
-        let status = match what {
-            Cluster::Info | Cluster::MyId => Ok(host.status()),
-            _ => host.topology(self.shared.settings().hold).await,
-        };
-        let wall_ms = self.shared.env.clock.wall_ms();
-        let routing = &self.shared.routing;
-        let is_local = matches!(what, Cluster::Info | Cluster::MyId);
-        if !is_local && status.is_ok() && routing.any() {
-            // A follower's map must have the moves that were acknowledged.
-            drop(host.read(ReadLevel::Linearizable, 0).await);
-            // Just after a start or an addition, it would have to guess a primary.
-            let deadline = Instant::now() + self.settings.election_timeout;
-            let is_checking = || routing.shared().is_some_and(|table| table.is_checking());
-            while (routing.has_unseen_shard() || is_checking()) && Instant::now() < deadline {
-                sleep(SIGHTING_POLL).await;
+/// Waits until this node's config epoch counts all slots that other nodes may give its shard. A
+/// client that scans takes the slots from those nodes, and the epoch from this one.
+async fn await_arrivals(host: &dyn Host, routing: &Routing) {
+    drop(host.read(ReadLevel::Linearizable, 0).await);
+    let is_arriving = |table: &Table| {
+        table.fence.is_none() && matches!(table.state.moving(), Some((Phase::Ready, ..)))
+    };
+    let mut changes = routing.changes();
+    let settled = changes.wait_for(|now| !now.as_deref().is_some_and(is_arriving));
+    drop(settled.await);
+}
+
+/// The status that clients see. In standalone mode every node accepts writes, so each appears
+/// as a primary, unless it is cut off.
+pub(super) fn shown_status(session: &Session, host: &dyn Host, cut_off: &CutOff) -> Status {
+    let mut status = cluster::for_transport(host, host.status(), session.entry.is_tls);
+    if !session.settings.cluster_enabled && !cut_off.is_cut_off() {
+        status.role = Role::Leader;
+        status.members.clear();
+    }
+    status
+}
+
+pub(super) fn set_readonly(session: &mut Session, on: bool) -> Reply {
+    (session.cluster_aware, session.readonly) = (true, on);
+    session.entry.info().readonly = on;
+    if on {
+        session.entry.reliance.record(false);
+    }
+    Reply::Ok
+}
+
+pub(super) async fn transfer_leader(host: &dyn Host, to: Successor) -> Reply {
+    let status = host.status();
+    let to = match to {
+        Successor::Any => None,
+        Successor::This if status.role == Role::Leader => {
+            return Reply::error("ERR You should send CLUSTER FAILOVER to a replica");
+        }
+        Successor::This => Some(status.id),
+        Successor::Named(name) => {
+            let named = status
+                .members
+                .iter()
+                .find(|member| member.member.name == name || format!("{:016x}", member.id) == name);
+            match named {
+                Some(member) => Some(member.id),
+                None => return Reply::error("ERR invalid target node id"),
             }
         }
-        let has_leader = status.as_ref().is_ok_and(|it| it.leader.is_some());
-        if matches!(what, Cluster::Info) && has_leader && routing.shared().is_some() {
-            let _ = timeout(4 * self.settings.election_timeout, self.await_arrivals()).await;
-        }
-        let table = routing.shared();
-        if let Some(fence) = table
-            .as_ref()
-            .and_then(|it| it.fence.clone())
-            .filter(|_| !is_local)
-        {
-            return fence;
-        }
-        match status {
-            Ok(status) => {
-                let own = self.localize(status);
-                let topology = Topology::new(own, table.as_deref(), routing, self.is_tls);
-                cluster::reply(&what, &topology, wall_ms, self.is_tls)
-            }
-            Err(reply) => reply,
-        }
-    }
+    };
+    host.administer(Admin::Transfer(to)).await
+}
 
-    /// Waits until this node's config epoch counts all slots that other nodes may give its shard. A
-    /// client that scans takes the slots from those nodes, and the epoch from this one.
-    async fn await_arrivals(&self) {
-        drop(self.shared.host.read(ReadLevel::Linearizable, 0).await);
-        let is_arriving = |table: &Table| {
-            table.fence.is_none() && matches!(table.state.moving(), Some((Phase::Ready, ..)))
-        };
-        let mut changes = self.shared.routing.changes();
-        let settled = changes.wait_for(|now| !now.as_deref().is_some_and(is_arriving));
-        drop(settled.await);
+/// RAFT.NODE ADD has no name argument, so the address is the name.
+pub(super) async fn add_node(host: &dyn Host, addr: String) -> Reply {
+    let name = addr.clone();
+    let request = JoinRequest {
+        name: name.clone(),
+        raft_addr: addr,
+        voter: true,
+    };
+    let reply = host.administer(Admin::Join(request)).await;
+    if reply.is_error() {
+        return reply;
     }
-
-    /// `status` with each member's client address for this connection.
-    pub(super) fn localize(&self, status: Status) -> Status {
-        cluster::for_transport(&*self.shared.host, status, self.is_tls)
+    let status = host.status();
+    let added = status
+        .members
+        .iter()
+        .find(|member| member.member.name == name);
+    match added {
+        Some(member) => Reply::Array(vec![
+            Reply::bulk(format!("{:016x}", member.id)),
+            Reply::bulk(format!("{:032x}", status.cluster)),
+        ]),
+        None => internal(),
     }
+}
 
-    /// The status that clients see. In standalone mode every node accepts writes, so each appears
-    /// as a primary, unless it is cut off.
-    pub(super) fn shown_status(&self) -> Status {
-        let mut status = self.localize(self.shared.host.status());
-        if !self.settings.cluster_enabled && !self.shared.is_cut_off.load(SeqCst) {
-            status.role = Role::Leader;
-            status.members.clear();
-        }
-        status
-    }
-
-    pub(super) fn set_readonly(&mut self, on: bool) -> Reply {
-        (self.cluster_aware, self.readonly) = (true, on);
-        self.entry.info().readonly = on;
-        if on {
-            self.entry.reliance.record(false);
-        }
-        Reply::Ok
-    }
-
-    pub(super) async fn transfer_leader(&self, to: Successor) -> Reply {
-        let host = &self.shared.host;
-        let status = host.status();
-        let to = match to {
-            Successor::Any => None,
-            Successor::This if status.role == Role::Leader => {
-                return Reply::error("ERR You should send CLUSTER FAILOVER to a replica");
-            }
-            Successor::This => Some(status.id),
-            Successor::Named(name) => {
-                let named = status.members.iter().find(|member| {
-                    member.member.name == name || format!("{:016x}", member.id) == name
-                });
-                match named {
-                    Some(member) => Some(member.id),
-                    None => return Reply::error("ERR invalid target node id"),
-                }
-            }
-        };
-        host.administer(Admin::Transfer(to)).await
-    }
-
-    /// RAFT.NODE ADD has no name argument, so the address is the name.
-    pub(super) async fn add_node(&self, addr: String) -> Reply {
-        let host = &self.shared.host;
-        let name = addr.clone();
-        let request = JoinRequest {
-            name: name.clone(),
-            raft_addr: addr,
-            voter: true,
-        };
-        let reply = host.administer(Admin::Join(request)).await;
-        if reply.is_error() {
-            return reply;
-        }
-        let status = host.status();
-        let added = status
-            .members
-            .iter()
-            .find(|member| member.member.name == name);
-        match added {
-            Some(member) => Reply::Array(vec![
-                Reply::bulk(format!("{:016x}", member.id)),
-                Reply::bulk(format!("{:032x}", status.cluster)),
-            ]),
-            None => internal(),
-        }
-    }
-
-    pub(super) async fn remove_node(&self, id: u64) -> Reply {
-        let host = &self.shared.host;
-        let members = host.status().members;
-        match members.into_iter().find(|member| member.id == id) {
-            Some(member) => host.administer(Admin::Leave(member.member.name)).await,
-            None => Reply::error("ERR node id does not exist"),
-        }
+pub(super) async fn remove_node(host: &dyn Host, id: u64) -> Reply {
+    let members = host.status().members;
+    match members.into_iter().find(|member| member.id == id) {
+        Some(member) => host.administer(Admin::Leave(member.member.name)).await,
+        None => Reply::error("ERR node id does not exist"),
     }
 }

@@ -4,32 +4,32 @@ use kvd_core::keyspace::View;
 use kvd_core::resp::Reply;
 
 use super::usage::Usage;
-use crate::server::Shared;
+use crate::server::reads::local::read_locally;
+use crate::server::shared::Shared;
 
-impl Shared {
-    /// As in INFO, allocated memory is the resident size.
-    pub(crate) async fn memory_stats(&self) -> Reply {
-        let keys = self.read_locally(count_keys).await;
-        let usage = Usage::now();
-        let clients: usize = self
-            .clients()
-            .values()
-            .map(|entry| entry.memory_bytes())
-            .sum();
-        let share = usage.resident_bytes as f64 / usage.resident_peak_bytes.max(1) as f64;
-        let fields = [
-            (
-                "peak.allocated",
-                Reply::Int(usage.resident_peak_bytes as i64),
-            ),
-            ("total.allocated", Reply::Int(usage.resident_bytes as i64)),
-            ("clients.normal", Reply::Int(clients as i64)),
-            ("lua.caches", Reply::Int(self.scripts.heap_bytes() as i64)),
-            ("keys.count", Reply::Int(keys.unwrap_or(0) as i64)),
-            ("peak.percentage", Reply::Double(100.0 * share)),
-        ];
-        Reply::fields(fields)
-    }
+/// As in INFO, allocated memory is the resident size.
+pub(crate) async fn memory_stats(shared: &Shared) -> Reply {
+    let keys = read_locally(&*shared.host, &shared.env, count_keys).await;
+    let usage = Usage::now();
+    let clients: usize = shared
+        .clients
+        .all()
+        .values()
+        .map(|entry| entry.memory_bytes())
+        .sum();
+    let share = usage.resident_bytes as f64 / usage.resident_peak_bytes.max(1) as f64;
+    let fields = [
+        (
+            "peak.allocated",
+            Reply::Int(usage.resident_peak_bytes as i64),
+        ),
+        ("total.allocated", Reply::Int(usage.resident_bytes as i64)),
+        ("clients.normal", Reply::Int(clients as i64)),
+        ("lua.caches", Reply::Int(shared.scripts.heap_bytes() as i64)),
+        ("keys.count", Reply::Int(keys.unwrap_or(0) as i64)),
+        ("peak.percentage", Reply::Double(100.0 * share)),
+    ];
+    Reply::fields(fields)
 }
 
 fn count_keys(view: &View<'_>) -> Option<u64> {

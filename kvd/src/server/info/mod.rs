@@ -14,18 +14,20 @@ use kvd_core::command::session::effect::ClientKind;
 use kvd_core::keyspace::{Failure, View};
 use kvd_core::pubsub::Family;
 
+pub(super) use self::memory_stats::memory_stats;
 use self::usage::{Usage, human};
 use super::clients::ClientEntry;
+use super::cluster;
 use super::host::InfoSection;
-use super::{RespServer, Shared, cluster};
-use crate::env;
+use super::reads::local::{count_keys, read_locally};
+use super::shared::Shared;
 use crate::metrics::status::Gauges;
 use crate::metrics::{LOG_LINES_DROPPED, line};
-use crate::node::{ReadLevel, Status};
+use crate::node::Status;
 
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The text of one INFO reply, while it is built.
+/// The text of one INFO reply, while it is built. It reports on every part.
 pub(super) struct Info<'a> {
     shared: &'a Shared,
     status: Status,
@@ -44,7 +46,7 @@ impl<'a> Info<'a> {
             shared,
             status,
             port,
-            mode: shared.settings().mode(),
+            mode: shared.settings.get().mode(),
             usage: LazyLock::new(Usage::now),
             cached_scripts: None,
             out: String::new(),
@@ -53,11 +55,9 @@ impl<'a> Info<'a> {
 
     /// Renders the sections whose lower-case names are `wanted`.
     pub(super) async fn render(mut self, wanted: impl Fn(&str) -> bool) -> String {
+        let (host, env) = (&*self.shared.host, &self.shared.env);
         if wanted("memory") {
-            self.cached_scripts = self
-                .shared
-                .read_locally(|view| cached_scripts(view).ok())
-                .await;
+            self.cached_scripts = read_locally(host, env, |view| cached_scripts(view).ok()).await;
         }
         let sections: &[(&str, fn(&mut Self))] = &[
             ("Server", Self::server),
@@ -74,13 +74,13 @@ impl<'a> Info<'a> {
                 info.fields(lines.map(|line| ("module", line)))
             }),
             ("Commandstats", |info| {
-                info.shared.metrics.command_lines(&mut info.out)
+                info.shared.stats.metrics.command_lines(&mut info.out)
             }),
             ("Latencystats", |info| {
-                info.shared.metrics.latency_lines(&mut info.out)
+                info.shared.stats.metrics.latency_lines(&mut info.out)
             }),
             ("Errorstats", |info| {
-                info.shared.metrics.error_lines(&mut info.out)
+                info.shared.stats.metrics.error_lines(&mut info.out)
             }),
             ("Cluster", Self::cluster),
             ("Raft", |info| info.node_fields(InfoSection::Raft)),
@@ -92,7 +92,7 @@ impl<'a> Info<'a> {
         }
         if wanted("keyspace") {
             self.heading("Keyspace");
-            let databases = self.shared.read_locally(|view| keyspace(view).ok()).await;
+            let databases = read_locally(host, env, |view| keyspace(view).ok()).await;
             self.fields(databases.unwrap_or_default());
         }
         self.out
@@ -143,26 +143,27 @@ impl<'a> Info<'a> {
 
     fn server(&mut self) {
         let shared = self.shared;
-        self.field("redis_version", shared.reported_redis().version());
+        let redis = shared.host.reported_redis(&shared.settings);
+        self.field("redis_version", redis.version());
         self.field("kvd_version", env!("CARGO_PKG_VERSION"));
         self.field("redis_mode", self.mode);
         self.field("os", std::env::consts::OS);
         self.field("arch_bits", usize::BITS);
         self.field("process_id", std::process::id());
-        self.field("run_id", &shared.run_id);
+        self.field("run_id", &shared.operations.run_id);
         self.field("tcp_port", self.port);
         self.field("server_time_usec", shared.env.clock.wall_us());
-        let uptime = shared.metrics.started.elapsed().as_secs();
+        let uptime = shared.stats.metrics.started.elapsed().as_secs();
         self.field("uptime_in_seconds", uptime);
         self.field("uptime_in_days", uptime / 86_400);
-        if let Some(tls) = shared.tls.get() {
+        if let Some(tls) = shared.operations.config.tls.get() {
             self.field("tls_cert_not_after", tls.expiry_time());
         }
     }
 
     fn clients(&mut self) {
         let shared = self.shared;
-        let clients = shared.clients();
+        let clients = shared.clients.all();
         let count =
             |is: fn(&ClientEntry) -> bool| clients.values().filter(|entry| is(entry)).count();
         let (connected, blocked) = (clients.len(), count(ClientEntry::is_blocked));
@@ -171,7 +172,7 @@ impl<'a> Info<'a> {
         drop(clients);
         let tracking = shared.host.audience().tracking.noted();
         self.field("connected_clients", connected);
-        self.field("maxclients", shared.settings().maxclients);
+        self.field("maxclients", shared.settings.get().maxclients);
         self.field("blocked_clients", blocked);
         self.field("tracking_clients", tracking.clients);
         self.field("pubsub_clients", subscribed);
@@ -179,8 +180,9 @@ impl<'a> Info<'a> {
     }
 
     fn memory(&mut self) {
-        let budget = self.shared.replies.budget_bytes() as u64;
-        let reports_budget = self.shared.settings().report_maxmemory;
+        let replies = self.shared.reader.replies();
+        let budget = replies.budget_bytes() as u64;
+        let reports_budget = self.shared.settings.get().report_maxmemory;
         for (name, bytes) in [
             ("used_memory", self.usage.resident_bytes),
             ("used_memory_rss", self.usage.resident_bytes),
@@ -197,8 +199,8 @@ impl<'a> Info<'a> {
         if let Some(count) = self.cached_scripts {
             self.field("number_of_cached_scripts", count);
         }
-        self.field("reply_memory_bytes", self.shared.replies.leased_bytes());
-        self.field("reply_spool_bytes", self.shared.replies.spooled_bytes());
+        self.field("reply_memory_bytes", replies.leased_bytes());
+        self.field("reply_spool_bytes", replies.spooled_bytes());
         self.field("maxmemory_policy", "noeviction");
         // `used_memory` is the resident size, so the ratio is 1 by definition.
         self.field("mem_fragmentation_ratio", "1.00");
@@ -206,7 +208,7 @@ impl<'a> Info<'a> {
 
     fn persistence(&mut self) {
         self.field("loading", u8::from(self.status.loading));
-        self.fields(self.shared.backup_info(self.status.applied));
+        self.fields(self.shared.operations.backups.info(self.status.applied));
         self.node_fields(InfoSection::Persistence);
         self.field("aof_enabled", 1);
         self.field("aof_rewrite_in_progress", 0);
@@ -216,7 +218,7 @@ impl<'a> Info<'a> {
     }
 
     fn stats(&mut self) {
-        let (metrics, audience) = (&self.shared.metrics, self.shared.host.audience());
+        let (metrics, audience) = (&self.shared.stats.metrics, self.shared.host.audience());
         let [commands, input, output] = metrics.rates();
         let kbps = |bytes: f64| format!("{:.2}", bytes / 1024.0);
         self.field(
@@ -248,7 +250,7 @@ impl<'a> Info<'a> {
             ("key", "key"),
             ("channel", "channel"),
         ] {
-            let denied = self.shared.access().log.total(reason);
+            let denied = self.shared.logins.access.log.total(reason);
             self.field(&format!("acl_access_denied_{field}"), denied);
         }
         self.field("log_lines_dropped", LOG_LINES_DROPPED.load(Relaxed));
@@ -260,7 +262,7 @@ impl<'a> Info<'a> {
     }
 
     fn cluster(&mut self) {
-        let enabled = self.shared.settings().cluster_enabled;
+        let enabled = self.shared.settings.get().cluster_enabled;
         self.field("cluster_enabled", u8::from(enabled));
     }
 
@@ -274,55 +276,27 @@ impl<'a> Info<'a> {
     }
 }
 
-impl RespServer {
-    /// All sections of INFO.
-    pub(crate) async fn info(&self) -> String {
-        let shared = &self.shared;
-        let (_, port) = cluster::host_port(&shared.settings().addr);
-        Info::new(shared, shared.host.status(), port)
-            .render(|_| true)
-            .await
-    }
-}
-
-impl Shared {
-    /// Keeps the figures current that the cluster's status shows of this node. The Raft thread
-    /// answers for it, and must not read the engine.
-    pub(super) async fn sample_gauges(self: Arc<Self>) {
-        let (mut counted_at, mut keys) = (None, None);
-        while !self.is_stopping() {
-            let applied = self.host.status().applied;
-            if counted_at.replace(applied) != Some(applied) || keys.is_none() {
-                keys = self.count_keys().await;
-            }
-            let gauges = Gauges {
-                keys,
-                memory_bytes: Some(Usage::now().resident_bytes),
-                last_backup_ms: self.backups().last_time_ms(),
-            };
-            *self.metrics.gauges.lock().expect("no panic while held") = gauges;
-            tokio::time::sleep(SAMPLE_INTERVAL).await;
+/// Keeps the figures current that the cluster's status shows of this node. The Raft thread
+/// answers for it, and must not read the engine.
+pub(super) async fn sample_gauges(shared: Arc<Shared>) {
+    let (mut counted_at, mut keys) = (None, None);
+    loop {
+        let applied = shared.host.status().applied;
+        if counted_at.replace(applied) != Some(applied) || keys.is_none() {
+            keys = count_keys(&*shared.host, &shared.env).await;
         }
-    }
-
-    /// The keys of all databases; `None` while the data cannot be read.
-    pub(super) async fn count_keys(&self) -> Option<u64> {
-        self.read_locally(|view| {
-            view.databases_in_use()
-                .ok()?
-                .map(|view| view.records_len().ok())
-                .sum()
-        })
-        .await
-    }
-
-    /// Reads on a worker and without a barrier, so that INFO works without a leader.
-    async fn read_locally<T: Send + 'static>(&self, read: fn(&View<'_>) -> Option<T>) -> Option<T> {
-        if self.host.hang().is_some() {
-            return None;
-        }
-        let reading = self.host.read(ReadLevel::Local, 0).await.ok()?;
-        env::blocking(&*self.env.workers, move || read(&reading.view().ok()?)).await?
+        let gauges = Gauges {
+            keys,
+            memory_bytes: Some(Usage::now().resident_bytes),
+            last_backup_ms: shared.operations.backups.last_time_ms(),
+        };
+        *shared
+            .stats
+            .metrics
+            .gauges
+            .lock()
+            .expect("no panic while held") = gauges;
+        tokio::time::sleep(SAMPLE_INTERVAL).await;
     }
 }
 

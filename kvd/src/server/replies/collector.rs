@@ -2,10 +2,10 @@
 
 use std::sync::Arc;
 
-use kvd_core::command::{self, Call, ReplySink};
+use kvd_core::command::{Call, ReplySink};
 use kvd_core::keyspace::View;
 use kvd_core::resp::{OutputBuffer, Protocol, Reply};
-use kvd_core::storage;
+use kvd_core::{command, storage};
 
 use super::{
     BATCH_BYTES_MAX, BUDGET_DIVISOR, HeldReply, Lease, OWN_BYTES, Piece, Pieces, ReplyStore,

@@ -12,8 +12,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::Relaxed;
 
-use kvd_core::resp;
-use kvd_core::resp::{OutputBuffer, Protocol, Reply};
+use kvd_core::resp::{self, OutputBuffer, Protocol, Reply};
 use smallvec::SmallVec;
 
 pub(super) use self::collector::Collector;
@@ -32,7 +31,7 @@ const BUDGET_DIVISOR: usize = 16;
 const WITHOUT_SPOOL_DIVISOR: usize = 2;
 
 /// The memory and the spool that all connections share.
-pub(super) struct ReplyStore {
+pub(crate) struct ReplyStore {
     spool: Option<Arc<ReplySpool>>,
     budget_bytes: AtomicUsize,
     leased_bytes: AtomicUsize,

@@ -9,7 +9,6 @@ mod replies;
 mod view;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::atomic::Ordering::SeqCst;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
@@ -20,26 +19,21 @@ use tokio::time::{Instant, sleep};
 use self::events::Event;
 use self::view::Health;
 pub(super) use self::view::View;
-use super::Shared;
-use super::clients::ClientEntry;
+use super::clients::{ClientEntry, Clients};
 use super::cluster::for_transport;
-use super::host::MemberPort;
-use crate::node::Status;
+use super::cut_off::CutOff;
+use super::host::{Host, MemberPort};
+use super::settings::LiveSettings;
+use crate::node::{MemberStatus, Status};
 use crate::push::Topics;
 use crate::raft::NodeId;
 
 /// How often the node's status is checked for a new leader.
-pub(super) const POLL: Duration = Duration::from_millis(50);
+const POLL: Duration = Duration::from_millis(50);
 
-/// The state of a node's Sentinel.
-#[derive(Default)]
-pub(super) struct Sentinel {
-    /// The subscriptions on the Sentinel port.
-    pub(super) topics: Topics,
-    health: Mutex<Health>,
-    /// The view that each audience's events have led to so far.
-    announced: Mutex<BTreeMap<Audience, View>>,
-}
+/// The election timeouts that a query waits for a leader: enough for a failover. After that, the
+/// client should ask another node.
+const WAIT_TIMEOUTS: u32 = 6;
 
 /// The clients that know the members by the same addresses.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -51,7 +45,7 @@ pub(super) enum Audience {
 
 impl Audience {
     pub(super) fn of(client: &ClientEntry) -> Self {
-        match (client.is_sentinel, client.info().is_tls) {
+        match (client.is_sentinel, client.is_tls) {
             (true, _) => Audience::SentinelPort,
             (false, true) => Audience::Tls,
             (false, false) => Audience::Plain,
@@ -59,17 +53,87 @@ impl Audience {
     }
 }
 
+/// This node's Sentinel.
+pub(crate) struct Sentinel {
+    host: Arc<dyn Host>,
+    settings: Arc<LiveSettings>,
+    clients: Arc<Clients>,
+    cut_off: Arc<CutOff>,
+    /// The subscriptions on the Sentinel port.
+    topics: Topics,
+    health: Mutex<Health>,
+    /// The view that each audience's events have led to so far.
+    announced: Mutex<BTreeMap<Audience, View>>,
+}
+
 impl Sentinel {
+    pub(crate) fn new(
+        host: Arc<dyn Host>,
+        settings: Arc<LiveSettings>,
+        clients: Arc<Clients>,
+        cut_off: Arc<CutOff>,
+    ) -> Self {
+        Sentinel {
+            topics: Topics::default(),
+            health: Mutex::default(),
+            announced: Mutex::default(),
+            host,
+            settings,
+            clients,
+            cut_off,
+        }
+    }
+
     fn health(&self) -> MutexGuard<'_, Health> {
         self.health.lock().expect("no panic while held")
     }
-}
 
-impl Shared {
+    /// The Sentinel port has its own, so that no message of the applications reaches it.
+    pub(super) fn topics(&self, audience: Audience) -> &Topics {
+        match audience {
+            Audience::SentinelPort => &self.topics,
+            _ => &self.host.audience().topics,
+        }
+    }
+
+    /// The status with a live leader or, after a wait, with none. The latter is not an error,
+    /// because some clients do not try their next Sentinel after an error reply.
+    pub(super) async fn status_after_election(&self) -> Status {
+        let (host, values) = (&self.host, self.settings.get());
+        // A client asks once for each of its connections, so a node that is cut off answers at once.
+        let wait = match self.cut_off.is_cut_off() {
+            true => Duration::ZERO,
+            false => values.hold.min(WAIT_TIMEOUTS * values.election_timeout),
+        };
+        let deadline = Instant::now() + wait;
+        loop {
+            let left = deadline.saturating_duration_since(Instant::now());
+            let Ok(status) = host.topology(left).await else {
+                return Status {
+                    leader: None,
+                    ..host.status()
+                };
+            };
+            // A killed leader keeps its lease for a moment, but not its connections.
+            let is_live =
+                |leader: &MemberStatus| leader.id == status.id || leader.connected_ms.is_some();
+            if left.is_zero()
+                || status
+                    .members
+                    .iter()
+                    .filter(|member| member.leader)
+                    .any(is_live)
+            {
+                return status;
+            }
+            sleep(POLL).await;
+        }
+    }
+
     /// Announces a new leader, or its loss, at once.
     pub(super) async fn watch_leader(self: Arc<Self>) {
         let mut known = None;
-        while !self.is_stopping() {
+        loop {
             let leader = self.host.status().leader;
             if std::mem::replace(&mut known, leader) != leader || leader.is_none() {
                 self.announce_changes(None);
@@ -80,21 +144,20 @@ impl Shared {
 
     /// Announces the other changes. Only the leader notices members that go down or return.
     pub(super) async fn watch_members(self: Arc<Self>) {
-        while !self.is_stopping() {
+        loop {
             if let Some(absent) = self.host.absent_members().await {
                 self.announce_changes(Some(absent));
             }
-            sleep(self.settings().election_timeout).await;
+            sleep(self.settings.get().election_timeout).await;
         }
     }
 
     /// Publishes the changes since the last call. `absent` is a new report from the leader.
     pub(super) fn announce_changes(&self, absent: Option<Vec<NodeId>>) {
-        let mut announced = self.sentinel.announced.lock().expect("no panic while held");
-        let (status, settings) = (self.host.status(), self.settings());
-        let is_cut_off = self.is_cut_off.load(SeqCst);
+        let mut announced = self.announced.lock().expect("no panic while held");
+        let (status, settings) = (self.host.status(), self.settings.get());
+        let is_cut_off = self.cut_off.is_cut_off();
         let leaderless = self
-            .sentinel
             .health()
             .update(&status, absent, is_cut_off, Instant::now());
         // A transfer of leadership leaves a short gap, in which no master is down.
@@ -102,7 +165,7 @@ impl Shared {
             return;
         }
         if leaderless.is_some() {
-            self.sentinel.health().keep_down(&status, Instant::now());
+            self.health().keep_down(&status, Instant::now());
         }
         let values = &settings;
         for (audience, has_port) in [
@@ -113,7 +176,7 @@ impl Shared {
             if !has_port || leaderless.is_some() && !announced.contains_key(&audience) {
                 continue;
             }
-            let view = self.sentinel_view(status.clone(), audience);
+            let view = self.view(status.clone(), audience);
             if let Some(old) = announced.get(&audience) {
                 self.publish_events(events::between(old, &view), audience);
             }
@@ -121,14 +184,14 @@ impl Shared {
         }
     }
 
-    pub(super) fn sentinel_view(&self, status: Status, audience: Audience) -> View {
-        let values = self.settings();
+    pub(super) fn view(&self, status: Status, audience: Audience) -> View {
+        let values = self.settings.get();
         let tls = match audience {
             Audience::SentinelPort => values.sentinel_names_tls(),
             _ => audience == Audience::Tls,
         };
         let status = for_transport(&*self.host, status, tls);
-        let health = self.sentinel.health().clone();
+        let health = self.health().clone();
         View::new(&status, &health, &values, |peer| match audience {
             Audience::SentinelPort => self.host.addr(MemberPort::Sentinel { of: peer }),
             _ => Some(peer.member.client_addr.clone()),
@@ -140,14 +203,12 @@ impl Shared {
             return;
         }
         let clients: BTreeSet<u64> = self
-            .clients()
+            .clients
+            .all()
             .iter()
             .filter_map(|(id, client)| (Audience::of(client) == audience).then_some(*id))
             .collect();
-        let topics = match audience {
-            Audience::SentinelPort => &self.sentinel.topics,
-            _ => &self.host.audience().topics,
-        };
+        let topics = self.topics(audience);
         for (channel, text) in events {
             let message = Message {
                 shard: false,

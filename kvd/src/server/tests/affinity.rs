@@ -33,12 +33,10 @@ impl Sides {
         let addr = self.listener.local_addr();
         let (client, accepted) = tokio::join!(TcpStream::connect(&addr), self.listener.accept());
         let (stream, peer) = accepted.unwrap();
-        listener::begin(
-            &self.world.server,
-            stream,
-            peer,
-            &listener::Port::for_clients(&addr),
-        );
+        self.world
+            .server
+            .acceptor
+            .begin(stream, peer, &listener::Port::for_clients(&addr));
         Client(client.unwrap())
     }
 
@@ -164,7 +162,7 @@ async fn a_moved_client_is_unregistered_after_a_kill_or_disconnect() {
         client.sets(50).await;
         assert_eq!(sides.world.server.connected(), 1);
         if kill {
-            for entry in sides.world.server.shared.clients.lock().unwrap().values() {
+            for entry in sides.world.server.shared.clients.all().values() {
                 entry.kill();
             }
             assert_eq!(client.0.read(&mut [0]).await.unwrap(), 0);

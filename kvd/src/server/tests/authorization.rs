@@ -112,7 +112,15 @@ async fn enable_debug_command_controls_access_to_debug() {
 #[tokio::test]
 async fn protected_mode_follows_the_stored_default_user() {
     let world = World::new();
-    let store = |users: &'static str| world.server.shared.access().install(users.into()).unwrap();
+    let store = |users: &'static str| {
+        world
+            .server
+            .shared
+            .logins
+            .access
+            .install(users.into())
+            .unwrap()
+    };
     store("1\ndefault\t1\toff\tnopass");
     let mut remote = world.client_from("192.0.2.7:4000");
     remote

@@ -155,8 +155,7 @@ async fn client_sockets_get_the_configured_keepalive() {
         let (socket, addr) = listener.accept().unwrap();
         socket.set_nonblocking(true).unwrap();
         let stream = tokio::net::TcpStream::from_std(socket.try_clone().unwrap()).unwrap();
-        listener::begin(
-            &world.server,
+        world.server.acceptor.begin(
             Box::new(stream),
             addr.to_string(),
             &listener::Port::for_clients(""),

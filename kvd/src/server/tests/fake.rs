@@ -17,6 +17,7 @@ use crate::raft::NodeId;
 use crate::raft::entry::Group;
 use crate::raft::snapshot::SnapshotDir;
 use crate::raft::snapshot::spool::Spool;
+use crate::scripting::Scripts;
 use crate::server::host::{Admin, Condition, HostParts, InfoSection, MemberPort};
 use crate::server::proposed::Proposed;
 

@@ -14,6 +14,7 @@ mod read_ahead;
 mod transaction;
 
 use std::io;
+use std::sync::Mutex;
 use std::time::Duration;
 
 use kvd_core::pubsub::Message;
@@ -24,7 +25,7 @@ use tokio::time::Instant;
 use self::fake::Fake;
 use super::*;
 use crate::config::DebugCommand;
-use crate::env::{BoxFuture, Listener, Net, Random, SystemClock, Threads};
+use crate::env::{BoxFuture, Listener, Net, Random, Stream, SystemClock, Threads};
 use crate::node::{ReadLevel, RedirectMode};
 use crate::raft::Member;
 
@@ -92,8 +93,7 @@ impl World {
     fn client_from(&self, addr: &str) -> Client {
         let (client, stream) = tokio::io::duplex(4096);
         let stream = Box::new(stream);
-        let rejected = listener::begin(
-            &self.server,
+        let rejected = self.server.acceptor.begin(
             stream,
             addr.to_owned(),
             &listener::Port::for_clients("127.0.0.1:6379"),

@@ -10,7 +10,7 @@ use crate::config::Values;
 use crate::env::{Lane, Workers};
 use crate::tls::Credentials;
 
-/// How long a command waits for its turn and for the files.
+/// How long a command waits for earlier ones and for the files.
 const WAIT_TIME_MAX: Duration = Duration::from_secs(5);
 
 /// More than one, so that a command can name other files after some have hung.
@@ -19,12 +19,12 @@ const THREADS_MAX: usize = 8;
 const NO_ANSWER: &str = "the TLS files do not answer; the old certificates stay in use";
 
 pub(super) struct TlsChanges {
-    turn: Mutex<()>,
+    queue: Mutex<()>,
     reads: Lane,
 }
 
 /// No other command changes a TLS setting while this exists.
-pub(super) struct TlsTurn<'a> {
+pub(super) struct TlsChange<'a> {
     _guard: MutexGuard<'a, ()>,
     reads: &'a Lane,
     deadline: Instant,
@@ -33,23 +33,23 @@ pub(super) struct TlsTurn<'a> {
 impl TlsChanges {
     pub(super) fn new(workers: Arc<dyn Workers>) -> Self {
         TlsChanges {
-            turn: Mutex::default(),
+            queue: Mutex::default(),
             reads: Lane::new(workers, THREADS_MAX),
         }
     }
 
-    /// Turns come in order, and each ends by its deadline.
-    pub(super) async fn turn(&self) -> TlsTurn<'_> {
+    /// Changes come in order, and each ends by its deadline.
+    pub(super) async fn begin(&self) -> TlsChange<'_> {
         let deadline = Instant::now() + WAIT_TIME_MAX;
-        TlsTurn {
-            _guard: self.turn.lock().await,
+        TlsChange {
+            _guard: self.queue.lock().await,
             reads: &self.reads,
             deadline,
         }
     }
 }
 
-impl TlsTurn<'_> {
+impl TlsChange<'_> {
     /// `None` if no port uses TLS. The error is the reason for the client.
     pub(super) async fn load(&self, values: Values) -> Result<Option<Credentials>, String> {
         // The commands that have queued behind a hung one must not take the other threads.

@@ -8,12 +8,11 @@ use std::io::ErrorKind;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::Duration;
 
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
 
-use super::RespServer;
-use super::listener::{Port, begin};
 use crate::config::address;
 use crate::env::{self, Stream};
 use crate::log_throttle::Throttle;
@@ -53,59 +52,51 @@ impl Handshakes {
             tracing::warn!(%client, held_back, %error, "a client's TLS handshake failed");
         }
     }
-}
 
-impl RespServer {
-    /// Starts a handshake, after which the client is served like any other.
-    pub(super) fn start_handshake(&self, tls: Arc<Tls>, stream: Stream, addr: String, port: Port) {
-        let (server, handshakes) = (self.clone(), &self.shared.handshakes);
-        let id = handshakes.next.fetch_add(1, Relaxed);
+    /// Runs `handshake` in a task of its own.
+    pub(super) fn start(self: &Arc<Self>, handshake: impl Future + Send + 'static) {
+        let (this, id) = (self.clone(), self.next.fetch_add(1, Relaxed));
         // Locked first, so that the task cannot remove its entry before it exists.
-        let mut tasks = handshakes.tasks();
+        let mut tasks = self.tasks();
         let task = env::spawn(async move {
-            if let Some(stream) = server.handshake(&tls, stream, &addr).await
-                && let Some(rejected) = begin(&server, stream, addr, &port)
-            {
-                rejected.close().await;
-            }
-            server.shared.handshakes.tasks().remove(&id);
+            handshake.await;
+            this.tasks().remove(&id);
         });
         tasks.insert(id, task);
     }
 
-    async fn handshake(&self, tls: &Tls, stream: Stream, client: &str) -> Option<Stream> {
-        let limit = self.shared.settings().tls_handshake_timeout;
-        let handshakes = &self.shared.handshakes;
+    pub(super) async fn accept(
+        &self,
+        tls: &Tls,
+        stream: Stream,
+        client: &str,
+        limit: Duration,
+    ) -> Option<Stream> {
         match timeout(limit, tls.accept_client(stream)).await {
             Ok(Ok(stream)) => return Some(stream),
             Ok(Err(error)) if error.kind() == ErrorKind::InvalidData => {
-                handshakes.warn(client, &error.to_string());
+                self.warn(client, &error.to_string());
             }
             // Health checks connect and hang up.
             Ok(Err(error)) => {
                 tracing::debug!(%client, %error, "a client disconnected during its TLS handshake")
             }
-            Err(_) => handshakes.warn(client, &format!("timed out after {limit:?}")),
+            Err(_) => self.warn(client, &format!("timed out after {limit:?}")),
         }
         None
     }
 
-    /// Drops the oldest handshake if there are too many, and waits until its socket is closed.
-    pub(super) async fn limit_handshakes(&self) {
-        let free = self
-            .shared
-            .settings()
-            .maxclients
-            .saturating_sub(self.connected());
+    /// Drops the oldest handshake if there are too many for `free` clients, and waits until its
+    /// socket is closed. Returns whether it did.
+    pub(super) async fn drop_excess(&self, free: usize) -> bool {
         let oldest = {
-            let mut tasks = self.shared.handshakes.tasks();
+            let mut tasks = self.tasks();
             (tasks.len().saturating_sub(SPARE) > free).then(|| tasks.pop_first())
         };
-        if let Some((_, task)) = oldest.flatten() {
-            task.abort();
-            if task.await.is_err() {
-                self.shared.metrics.rejected.fetch_add(1, Relaxed);
-            }
-        }
+        let Some((_, task)) = oldest.flatten() else {
+            return false;
+        };
+        task.abort();
+        task.await.is_err()
     }
 }

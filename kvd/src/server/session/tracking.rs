@@ -8,10 +8,10 @@ use kvd_core::command::{Flags, Spec};
 use kvd_core::level::DATA_TYPES_LEVEL;
 use kvd_core::resp::Reply;
 
+use crate::env::Env;
 use crate::push::{Inbox, Probe, Reader, ScriptReads, Tracking};
-use crate::server::clients::TrackingInfo;
-use crate::server::connection::Session;
-use crate::server::host::Condition;
+use crate::server::clients::{ClientEntry, Clients, TrackingInfo};
+use crate::server::host::{Condition, Host};
 use crate::server::request::Request;
 
 /// The most prefixes per client, because a changed key is looked up once per prefix length.
@@ -22,7 +22,7 @@ const PREFIX_BYTES_MAX: usize = 1 << 20;
 
 /// The tracking options of one client.
 #[derive(Default)]
-pub(crate) struct TrackingState {
+struct TrackingState {
     /// The client id and inbox of the REDIRECT target.
     instead: Option<(u64, Weak<Inbox>)>,
     broadcast: bool,
@@ -132,10 +132,34 @@ fn shown(prefix: &Bytes) -> String {
     String::from_utf8_lossy(prefix).replace(['\r', '\n'], " ")
 }
 
-impl Session {
-    pub(crate) async fn client_tracking(&mut self, what: effect::Caching) -> Reply {
+/// Registers the keys that one client reads, while it has tracking on.
+pub(crate) struct Tracker {
+    host: Arc<dyn Host>,
+    entry: Arc<ClientEntry>,
+    state: Option<Box<TrackingState>>,
+}
+
+impl Tracker {
+    pub(crate) fn new(host: Arc<dyn Host>, entry: Arc<ClientEntry>) -> Self {
+        Tracker {
+            state: None,
+            host,
+            entry,
+        }
+    }
+
+    pub(crate) fn is_on(&self) -> bool {
+        self.state.is_some()
+    }
+
+    pub(crate) async fn handle(
+        &mut self,
+        clients: &Clients,
+        env: &Env,
+        what: effect::Caching,
+    ) -> Reply {
         match what {
-            effect::Caching::Begin(options) => self.track(options).await,
+            effect::Caching::Begin(options) => self.track(clients, env, options).await,
             effect::Caching::End => {
                 self.untrack();
                 Reply::Ok
@@ -147,18 +171,17 @@ impl Session {
     }
 
     /// CLIENT TRACKING ON.
-    async fn track(&mut self, mut options: TrackingOptions) -> Reply {
+    async fn track(&mut self, clients: &Clients, env: &Env, mut options: TrackingOptions) -> Reply {
         // Below this level NOLOOP has no effect, since the log cannot name an author.
         let names_author = options.no_loop
             && self
-                .shared
                 .host
                 .ensure(Condition::Level("client|tracking", DATA_TYPES_LEVEL))
                 .await
                 .is_ok();
         let mut instead = None;
         if let Some(client) = options.redirect {
-            let clients = self.shared.clients();
+            let clients = clients.all();
             let found = u64::try_from(client).ok();
             let found = found.and_then(|client| Some((client, clients.get(&client)?)));
             let Some((client, entry)) = found else {
@@ -166,9 +189,9 @@ impl Session {
             };
             instead = Some((client, Arc::downgrade(&entry.inbox)));
         }
-        let before = self.tracking.take();
+        let before = self.state.take();
         if let Err(reply) = TrackingState::check(before.as_deref(), &options) {
-            self.tracking = before;
+            self.state = before;
             return reply;
         }
         if options.broadcast && options.prefixes.is_empty() {
@@ -188,7 +211,7 @@ impl Session {
             opt_in: options.opt_in,
             opt_out: options.opt_out,
             no_loop: options.no_loop,
-            author: names_author.then(|| self.shared.env.random.next()),
+            author: names_author.then(|| env.random.next()),
             caching_flag: false,
             scripts: None,
         };
@@ -197,19 +220,18 @@ impl Session {
             instead: tracking.instead.clone(),
             prefixes: tracking.prefixes.clone(),
         };
-        self.shared
-            .host
+        self.host
             .audience()
             .tracking
             .begin_as(self.entry.id, reader, tracking.author);
-        self.tracking = Some(Box::new(tracking));
+        self.state = Some(Box::new(tracking));
         self.update_tracking_info();
         Reply::Ok
     }
 
     /// See [`Group::author`](crate::raft::entry::Group::author).
     pub(crate) fn author(&self) -> Option<u64> {
-        self.tracking
+        self.state
             .as_ref()?
             .author
             .or(self.has_tracked_scripts().then_some(0))
@@ -217,15 +239,15 @@ impl Session {
 
     /// CLIENT TRACKING OFF.
     pub(crate) fn untrack(&mut self) {
-        if self.tracking.take().is_some() {
-            self.shared.host.audience().tracking.end(self.entry.id);
+        if self.state.take().is_some() {
+            self.host.audience().tracking.end(self.entry.id);
             self.update_tracking_info();
         }
     }
 
     fn update_tracking_info(&self) {
         let mut info = self.entry.info();
-        info.tracking = self.tracking.as_ref().map(|tracking| TrackingInfo {
+        info.tracking = self.state.as_ref().map(|tracking| TrackingInfo {
             redirection: tracking.redirection(),
             broadcast: tracking.broadcast,
         });
@@ -233,7 +255,7 @@ impl Session {
 
     /// CLIENT CACHING.
     fn set_caching_flag(&mut self, wanted: Option<bool>) -> Reply {
-        let Some(tracking) = &mut self.tracking else {
+        let Some(tracking) = &mut self.state else {
             return Reply::error(
                 "ERR CLIENT CACHING can be called only when the client is in tracking mode with \
                  OPTIN or OPTOUT mode enabled",
@@ -254,10 +276,8 @@ impl Session {
         }
     }
 
-    /// CLIENT CACHING lasts for one command or one transaction.
-    pub(crate) fn reset_caching_flag(&mut self, spec: Option<&Spec>) {
-        if let Some(tracking) = &mut self.tracking
-            && self.transaction.is_none()
+    pub(super) fn reset_caching_flag(&mut self, spec: Option<&Spec>) {
+        if let Some(tracking) = &mut self.state
             && !spec.is_some_and(|spec| spec.inherits(Flags::CLIENT_CONTROL))
         {
             tracking.caching_flag = false;
@@ -272,16 +292,16 @@ impl Session {
     }
 
     fn track_keys(&self, request: &Request) {
-        if self.tracking.as_ref().is_some_and(|it| it.tracks_reads()) {
+        if self.state.as_ref().is_some_and(|it| it.tracks_reads()) {
             let args = request.args.slices();
-            let table = &self.shared.host.audience().tracking;
+            let table = &self.host.audience().tracking;
             table.note(self.entry.id, request.spec.keys_of(&args));
         }
     }
 
     /// As [`Self::track_read`], but the keys of a script wait for [`Self::settle_scripts`].
     pub(crate) fn track_batched(&mut self, request: &Request) {
-        match &mut self.tracking {
+        match &mut self.state {
             Some(tracking) if is_script(request) && tracking.tracks_reads() => {
                 tracking.scripts.get_or_insert_default().add(request);
             }
@@ -290,23 +310,23 @@ impl Session {
     }
 
     pub(crate) fn has_tracked_scripts(&self) -> bool {
-        (self.tracking.as_ref()).is_some_and(|tracking| tracking.scripts.is_some())
+        (self.state.as_ref()).is_some_and(|tracking| tracking.scripts.is_some())
     }
 
     pub(crate) fn probe_scripts<'t>(&self, table: &'t Tracking) -> Probe<'t> {
-        let author = self.tracking.as_ref().and_then(|tracking| tracking.author);
+        let author = self.state.as_ref().and_then(|tracking| tracking.author);
         Probe::of_scripts(table, self.entry.id, author)
     }
 
     pub(crate) fn note_script_reads(&mut self, reads: &ScriptReads) {
-        if let Some(scripts) = self.tracking.as_mut().and_then(|it| it.scripts.as_mut()) {
+        if let Some(scripts) = self.state.as_mut().and_then(|it| it.scripts.as_mut()) {
             scripts.reads.merge(reads);
         }
     }
 
     /// Tracks the keys that the batch's scripts have read.
     pub(crate) fn settle_scripts(&mut self, probe: Probe<'_>) {
-        let scripts = self.tracking.as_mut().and_then(|it| it.scripts.take());
+        let scripts = self.state.as_mut().and_then(|it| it.scripts.take());
         let BatchedScripts {
             declared,
             mut reads,
@@ -336,7 +356,7 @@ impl Session {
                 .for_each(|request| self.track_batched(request));
             return None;
         }
-        if let Some(tracking) = self.tracking.as_mut().filter(|it| !it.broadcast) {
+        if let Some(tracking) = self.state.as_mut().filter(|it| !it.broadcast) {
             for script in requests.iter().filter(|request| is_script(request)) {
                 tracking.scripts.get_or_insert_default().add(script);
             }
@@ -358,10 +378,7 @@ impl Session {
 
     /// CLIENT GETREDIR.
     fn redirection(&self) -> Reply {
-        let redirection = self
-            .tracking
-            .as_ref()
-            .map(|tracking| tracking.redirection());
+        let redirection = self.state.as_ref().map(|tracking| tracking.redirection());
         Reply::Int(redirection.unwrap_or(-1))
     }
 
@@ -369,7 +386,7 @@ impl Session {
     fn tracking_info(&self) -> Reply {
         let mut flags = Vec::new();
         let mut prefixes = Vec::new();
-        match &self.tracking {
+        match &self.state {
             None => flags.push("off"),
             Some(tracking) => {
                 let instead = tracking.instead.as_ref();

@@ -3,9 +3,10 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use crate::env::Watched as _;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
+
+use crate::env::Watched as _;
 
 /// The end of each kind of pause.
 #[derive(Debug, Default, Clone, Copy)]
@@ -24,7 +25,7 @@ impl Deadlines {
 
 /// The state of CLIENT PAUSE on this node.
 #[derive(Debug, Default)]
-pub(super) struct Pause {
+pub(crate) struct Pause {
     deadlines: watch::Sender<Deadlines>,
     /// Checked for every command, so it avoids the channel's lock.
     any: AtomicBool,
@@ -32,7 +33,7 @@ pub(super) struct Pause {
 
 impl Pause {
     /// Pauses writes, or all commands. This never shortens a running pause.
-    pub(super) fn begin(&self, time: Duration, all: bool) {
+    pub(crate) fn begin(&self, time: Duration, all: bool) {
         self.any.store(true, Ordering::Relaxed);
         self.deadlines.send_modify(|deadlines| {
             let until = match all {
@@ -43,23 +44,23 @@ impl Pause {
         });
     }
 
-    pub(super) fn end(&self) {
+    pub(crate) fn end(&self) {
         self.deadlines.send_replace(Deadlines::default());
         self.any.store(false, Ordering::Relaxed);
     }
 
     /// Whether a pause may be in effect.
-    pub(super) fn any(&self) -> bool {
+    pub(crate) fn any(&self) -> bool {
         self.any.load(Ordering::Relaxed)
     }
 
     /// Whether a command would wait at this moment.
-    pub(super) fn holds(&self, writes: bool) -> bool {
+    pub(crate) fn holds(&self, writes: bool) -> bool {
         self.deadlines.current().holding(writes).is_some()
     }
 
     /// Waits until a command may run.
-    pub(super) async fn over(&self, writes: bool) {
+    pub(crate) async fn over(&self, writes: bool) {
         let mut changes = self.deadlines.subscribe();
         loop {
             let Some(until) = changes.borrow_and_update().holding(writes) else {

@@ -1,15 +1,25 @@
 //! CONFIG GET, SET and RESETSTAT, over the settings table and Redis's fixed parameters.
 
+mod tls;
+
 use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, OnceLock};
 
 use bytes::Bytes;
 use kvd_core::command::session::effect::Config;
 use kvd_core::keyspace::DATABASES;
 use kvd_core::resp::{Reply, glob};
 
-use crate::config::{InertParameters, Setting, Values};
-use crate::server::connection::Session;
-use crate::tls::Credentials;
+use self::tls::TlsChanges;
+use super::host::Host;
+use super::replies::ReplyStore;
+use super::settings::LiveSettings;
+use crate::access::Access;
+use crate::config::{InertParameters, LogLevel, Setting, Values};
+use crate::env::{DescriptorBudget, Env};
+use crate::metrics::Metrics;
+use crate::scripting::Scripts;
+use crate::tls::{Credentials, Tls};
 
 /// The setting that the engine applies, one `name=value` at a time. It may be repeated.
 const BACKEND_OPTION: &str = "backend-opt";
@@ -23,15 +33,64 @@ struct ConfigChange {
     tls_name: Option<&'static str>,
 }
 
-impl Session {
-    pub(super) async fn config(&mut self, config: Config) -> Reply {
+/// Changes the settings, and passes them on to the parts that do not read them themselves.
+pub(crate) struct Configurator {
+    host: Arc<dyn Host>,
+    settings: Arc<LiveSettings>,
+    scripts: Arc<Scripts>,
+    access: Arc<Access>,
+    replies: Arc<ReplyStore>,
+    set_log_level: fn(LogLevel),
+    pub(super) tls: OnceLock<Arc<Tls>>,
+    tls_changes: TlsChanges,
+    changing: Mutex<()>,
+}
+
+impl Configurator {
+    pub(super) fn new(
+        host: Arc<dyn Host>,
+        settings: Arc<LiveSettings>,
+        scripts: Arc<Scripts>,
+        access: Arc<Access>,
+        replies: Arc<ReplyStore>,
+        set_log_level: fn(LogLevel),
+        env: &Env,
+    ) -> Self {
+        let configurator = Configurator {
+            host,
+            settings,
+            scripts,
+            access,
+            replies,
+            set_log_level,
+            tls: OnceLock::new(),
+            tls_changes: TlsChanges::new(env.workers.clone()),
+            changing: Mutex::default(),
+        };
+        configurator.pass_on(&configurator.settings.get());
+        configurator
+    }
+
+    fn pass_on(&self, settings: &Values) {
+        let (scripts, audience) = (&self.scripts, self.host.audience());
+        scripts.running.set_threshold(settings.busy_reply_threshold);
+        scripts.report_at_most(settings.redis_version);
+        audience.topics.tell_events(settings.notify_keyspace_events);
+        audience.topics.set_output_limit(settings.subscriber_limit);
+        let tracking = &audience.tracking;
+        tracking.limit_keys(settings.tracking_table_max_keys);
+        self.access.log.set_limit(settings.acllog_max_len);
+        self.access.set_requirepass(settings.requirepass.as_deref());
+    }
+
+    pub(crate) async fn handle(&self, metrics: &Metrics, config: Config) -> Reply {
         match config {
-            Config::Get(patterns) => get(&self.shared.settings(), &patterns),
+            Config::Get(patterns) => get(&self.settings.get(), &patterns),
             Config::Set(pairs) => self.config_set(&pairs).await.err().unwrap_or(Reply::Ok),
             Config::ResetStat => {
-                let expired = self.shared.host.status().expired;
-                self.shared.metrics.reset(expired);
-                self.shared.access().log.reset_totals();
+                let expired = self.host.status().expired;
+                metrics.reset(expired);
+                self.access.log.reset_totals();
                 Reply::Ok
             }
             Config::Rewrite => Reply::error("ERR kvd never writes its configuration file"),
@@ -43,13 +102,13 @@ impl Session {
             return self.apply_change(pairs, None);
         };
         // As in Redis, setting a file to its current name reloads it.
-        let turn = self.shared.tls_changes.turn().await;
-        let loaded = turn.load(self.check_change(pairs)?.values).await;
+        let change = self.tls_changes.begin().await;
+        let loaded = change.load(self.check_change(pairs)?.values).await;
         self.apply_change(pairs, loaded.map_err(|reason| set_failed(name, &reason))?)
     }
 
     fn check_change(&self, pairs: &[(String, Bytes)]) -> Result<ConfigChange, Reply> {
-        let before = self.shared.settings();
+        let before = self.settings.get();
         let current = parameters(&before);
         // Redis checks all names before any value.
         let mut names = Vec::new();
@@ -64,7 +123,7 @@ impl Session {
             if name != BACKEND_OPTION && names.contains(&name) {
                 return Err(set_failed(given, "duplicate parameter"));
             }
-            if name == "requirepass" && self.shared.access().stores_default_user() {
+            if name == "requirepass" && self.access.stores_default_user() {
                 return Err(set_failed(
                     given,
                     "the default user is replicated; change it with ACL SETUSER",
@@ -96,8 +155,7 @@ impl Session {
         (values.inert.check_eviction(values.maxmemory))
             .map_err(|reason| set_failed("maxmemory", &reason))?;
         if values.maxclients != before.maxclients {
-            self.shared
-                .check_clients_max(values.maxclients)
+            self.check_clients_max(values.maxclients)
                 .map_err(|reason| set_failed("maxclients", &reason))?;
         }
         Ok(ConfigChange {
@@ -108,13 +166,25 @@ impl Session {
         })
     }
 
+    /// Checks a new `maxclients` against the limit on open files. The error is Redis's text.
+    fn check_clients_max(&self, wanted: usize) -> Result<(), String> {
+        let capacity = client_capacity(&*self.host, &self.settings.get());
+        if wanted > capacity {
+            return Err(format!(
+                "The operating system is not able to handle the specified number of clients, try \
+                 with {capacity}"
+            ));
+        }
+        Ok(())
+    }
+
     fn apply_change(
         &self,
         pairs: &[(String, Bytes)],
         credentials: Option<Credentials>,
     ) -> Result<(), Reply> {
         // Concurrent changes must not overwrite each other.
-        let _one = self.shared.changing.lock().expect("no panic while held");
+        let _one = self.changing.lock().expect("no panic while held");
         let ConfigChange {
             mut values,
             backend_options,
@@ -123,8 +193,7 @@ impl Session {
         } = self.check_change(pairs)?;
         // Last, because an engine option cannot be rolled back.
         for option in backend_options {
-            self.shared
-                .host
+            self.host
                 .set_backend_option(&option)
                 .map_err(|reason| set_failed(BACKEND_OPTION, &reason))?;
             values
@@ -132,15 +201,42 @@ impl Session {
                 .retain(|old| option_name(old) != option_name(&option));
             values.backend_opt.push(option);
         }
-        if let Some((tls, credentials)) = self.shared.tls.get().zip(credentials) {
+        if let Some((tls, credentials)) = self.tls.get().zip(credentials) {
             tls.install(credentials);
         }
-        self.shared.change_settings(values);
+        if values.log_level != self.settings.get().log_level {
+            (self.set_log_level)(values.log_level);
+        }
+        self.pass_on(&values);
+        self.replies.set_budget(self.host.reconfigure(&values));
+        self.settings.replace(values);
         for remark in remarks {
             tracing::warn!("CONFIG SET: {remark}");
         }
         Ok(())
     }
+}
+
+/// Reduces `maxclients` to what the limit on open files allows.
+pub(super) fn fit_maxclients(host: &dyn Host, settings: &mut Values) {
+    let capacity = client_capacity(host, settings);
+    if settings.maxclients > capacity {
+        tracing::warn!(
+            requested = settings.maxclients,
+            maxclients = capacity,
+            "maxclients reduced to fit the limit on open files; raise it with `ulimit -n`"
+        );
+        settings.maxclients = capacity;
+    }
+}
+
+/// The most clients that leave descriptors for the node and its HTTP listener.
+fn client_capacity(host: &dyn Host, values: &Values) -> usize {
+    let http = match values.http_addr {
+        Some(_) => DescriptorBudget::current().http_connections(),
+        None => 0,
+    };
+    host.client_capacity().saturating_sub(http).max(1)
 }
 
 fn get(settings: &Values, patterns: &[Bytes]) -> Reply {

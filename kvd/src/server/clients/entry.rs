@@ -14,83 +14,84 @@ use kvd_core::resp::Reply;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
-use super::cut_off::Reliance;
-use super::listener::Port;
-use super::logins::SharedLogin;
+use crate::env::Stream;
 use crate::push::Inbox;
+use crate::server::cut_off::Reliance;
+use crate::server::listener::Port;
+use crate::server::logins::SharedLogin;
 
 /// A client's entry in the server's registry.
-pub(super) struct ClientEntry {
-    pub(super) id: u64,
-    pub(super) addr: String,
-    pub(super) local_addr: String,
+pub(crate) struct ClientEntry {
+    pub(crate) id: u64,
+    pub(crate) addr: String,
+    pub(crate) local_addr: String,
     /// It came through the Sentinel port.
-    pub(super) is_sentinel: bool,
-    pub(super) is_unix: bool,
-    pub(super) since: Instant,
+    pub(crate) is_sentinel: bool,
+    pub(crate) is_unix: bool,
+    pub(crate) is_tls: bool,
+    pub(crate) since: Instant,
     info: Mutex<ClientInfo>,
-    pub(super) buffers: Buffers,
-    pub(super) login: SharedLogin,
-    pub(super) reliance: Reliance,
+    pub(crate) buffers: Buffers,
+    pub(crate) login: SharedLogin,
+    pub(crate) reliance: Reliance,
     /// Unblocks the client. It counts as blocked while the receiver exists.
     blocked: Mutex<Option<oneshot::Sender<Unblocked>>>,
     /// CLIENT KILL.
     killed: AtomicBool,
     /// Pending push messages.
-    pub(super) inbox: Arc<Inbox>,
+    pub(crate) inbox: Arc<Inbox>,
     /// Wakes the connection for a kill, a push message or a server stop.
-    pub(super) waker: Arc<AtomicWaker>,
+    pub(crate) waker: Arc<AtomicWaker>,
 }
 
 /// The sizes of a socket's buffers, in bytes.
 #[derive(Default)]
-pub(super) struct Buffers {
+pub(crate) struct Buffers {
     /// Input that has not been executed.
-    pub(super) query: AtomicUsize,
-    pub(super) query_free: AtomicUsize,
+    pub(crate) query: AtomicUsize,
+    pub(crate) query_free: AtomicUsize,
     /// Replies that the socket has not accepted yet.
-    pub(super) output: AtomicUsize,
-    pub(super) output_free: AtomicUsize,
+    pub(crate) output: AtomicUsize,
+    pub(crate) output_free: AtomicUsize,
 }
 
 /// The mutable fields of a CLIENT LIST line.
 #[derive(Clone)]
-pub(super) struct ClientInfo {
-    pub(super) name: String,
-    pub(super) library: String,
-    pub(super) library_version: String,
-    pub(super) last: Instant,
-    pub(super) command: &'static str,
+pub(crate) struct ClientInfo {
+    pub(crate) name: String,
+    pub(crate) library: String,
+    pub(crate) library_version: String,
+    pub(crate) last: Instant,
+    pub(crate) command: &'static str,
     /// The size of a command that is running on its own or is blocked.
-    pub(super) command_bytes: usize,
-    pub(super) protocol: i64,
-    pub(super) is_tls: bool,
-    pub(super) db: Db,
+    pub(crate) command_bytes: usize,
+    pub(crate) protocol: i64,
+    pub(crate) db: Db,
     /// The number and the total size of the commands in an open transaction.
-    pub(super) queued: Option<(usize, usize)>,
+    pub(crate) queued: Option<(usize, usize)>,
     /// CLIENT PAUSE holds its command.
-    pub(super) paused: bool,
-    pub(super) monitor: bool,
-    pub(super) descriptor: Option<RawFd>,
-    pub(super) readonly: bool,
-    pub(super) no_evict: bool,
-    pub(super) no_touch: bool,
+    pub(crate) paused: bool,
+    pub(crate) monitor: bool,
+    pub(crate) descriptor: Option<RawFd>,
+    pub(crate) readonly: bool,
+    pub(crate) no_evict: bool,
+    pub(crate) no_touch: bool,
     /// The number of watched keys.
-    pub(super) watched: usize,
+    pub(crate) watched: usize,
     /// The numbers of subscribed channels, patterns and shard channels.
-    pub(super) subscriptions: [usize; 3],
-    pub(super) tracking: Option<TrackingInfo>,
+    pub(crate) subscriptions: [usize; 3],
+    pub(crate) tracking: Option<TrackingInfo>,
 }
 
 /// The tracking options that CLIENT LIST shows.
 #[derive(Clone, Copy)]
-pub(super) struct TrackingInfo {
-    pub(super) redirection: i64,
-    pub(super) broadcast: bool,
+pub(crate) struct TrackingInfo {
+    pub(crate) redirection: i64,
+    pub(crate) broadcast: bool,
 }
 
 impl ClientEntry {
-    pub(super) fn new(id: u64, addr: String, port: &Port, is_unix: bool) -> Self {
+    pub(crate) fn new(id: u64, addr: String, port: &Port, stream: &Stream) -> Self {
         let now = Instant::now();
         let waker = Arc::new(AtomicWaker::new());
         ClientEntry {
@@ -98,7 +99,8 @@ impl ClientEntry {
             addr,
             local_addr: port.addr.clone(),
             is_sentinel: port.is_sentinel,
-            is_unix,
+            is_unix: stream.is_unix(),
+            is_tls: stream.is_tls(),
             since: now,
             info: Mutex::new(ClientInfo {
                 name: String::new(),
@@ -108,12 +110,11 @@ impl ClientEntry {
                 command: "NULL",
                 command_bytes: 0,
                 protocol: 2,
-                is_tls: false,
                 db: Db::FIRST,
                 queued: None,
                 paused: false,
                 monitor: false,
-                descriptor: None,
+                descriptor: stream.descriptor(),
                 readonly: false,
                 no_evict: false,
                 no_touch: false,
@@ -132,54 +133,54 @@ impl ClientEntry {
     }
 
     /// The client as MONITOR names it.
-    pub(super) fn origin(&self) -> Cow<'_, str> {
+    pub(crate) fn origin(&self) -> Cow<'_, str> {
         match self.addr.strip_suffix(":0").filter(|_| self.is_unix) {
             Some(path) => format!("unix:{path}").into(),
             None => Cow::Borrowed(&self.addr),
         }
     }
 
-    pub(super) fn info(&self) -> MutexGuard<'_, ClientInfo> {
+    pub(crate) fn info(&self) -> MutexGuard<'_, ClientInfo> {
         self.info.lock().expect("no panic while held")
     }
 
     /// Records that all replies so far are written.
-    pub(super) fn record_flush(&self) {
+    pub(crate) fn record_flush(&self) {
         let mut info = self.info();
         (info.last, info.command_bytes) = (Instant::now(), 0);
     }
 
     /// Closes the connection at its next wait.
-    pub(super) fn kill(&self) {
+    pub(crate) fn kill(&self) {
         self.killed.store(true, SeqCst);
         self.waker.wake();
     }
 
-    pub(super) fn is_killed(&self) -> bool {
+    pub(crate) fn is_killed(&self) -> bool {
         self.killed.load(SeqCst)
     }
 
     /// Marks the client as blocked until the receiver, which CLIENT UNBLOCK signals, is dropped.
-    pub(super) fn block(&self) -> oneshot::Receiver<Unblocked> {
+    pub(crate) fn block(&self) -> oneshot::Receiver<Unblocked> {
         let (unblock, told) = oneshot::channel();
         *self.blocked.lock().expect("no panic while held") = Some(unblock);
         told
     }
 
     /// Whether it waits in a blocking command or for the end of a pause.
-    pub(super) fn is_blocked(&self) -> bool {
+    pub(crate) fn is_blocked(&self) -> bool {
         let paused = self.info().paused;
         let blocked = self.blocked.lock().expect("no panic while held");
         paused || blocked.as_ref().is_some_and(|told| !told.is_closed())
     }
 
     /// Unblocks the client. Returns whether it was blocked.
-    pub(super) fn unblock(&self, with: Unblocked) -> bool {
+    pub(crate) fn unblock(&self, with: Unblocked) -> bool {
         let blocked = self.blocked.lock().expect("no panic while held").take();
         blocked.is_some_and(|told| told.send(with).is_ok())
     }
 
-    pub(super) fn kind(&self) -> ClientKind {
+    pub(crate) fn kind(&self) -> ClientKind {
         match self.info().subscriptions {
             [0, 0, 0] => ClientKind::Normal,
             _ => ClientKind::PubSub,
@@ -187,7 +188,7 @@ impl ClientEntry {
     }
 
     /// The size of its buffers and queues.
-    pub(super) fn memory_bytes(&self) -> usize {
+    pub(crate) fn memory_bytes(&self) -> usize {
         let (buffers, (_, pushes)) = (&self.buffers, self.inbox.backlog());
         let sizes = [
             &buffers.query,
@@ -223,7 +224,7 @@ impl ClientEntry {
     }
 
     /// Its line in CLIENT LIST. Redis 7.4's field comes last, so that the others keep their places.
-    pub(super) fn listed(&self, redis: Redis) -> String {
+    pub(crate) fn listed(&self, redis: Redis) -> String {
         let line = self.line();
         let watched = self.info().watched;
         match redis {
@@ -232,7 +233,7 @@ impl ClientEntry {
         }
     }
 
-    pub(super) fn line(&self) -> String {
+    pub(crate) fn line(&self) -> String {
         let info = self.info().clone();
         let user = String::from_utf8_lossy(&self.login.lock().name).into_owned();
         let now = Instant::now();
@@ -279,6 +280,6 @@ impl ClientEntry {
     }
 }
 
-pub(super) fn unblocked_error() -> Reply {
+pub(crate) fn unblocked_error() -> Reply {
     Reply::error("UNBLOCKED client unblocked via CLIENT UNBLOCK")
 }

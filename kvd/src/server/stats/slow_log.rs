@@ -28,7 +28,7 @@ struct Slow {
 
 /// The latest slow commands.
 #[derive(Default)]
-pub(super) struct SlowLog(Mutex<Slows>);
+pub(crate) struct SlowLog(Mutex<Slows>);
 
 #[derive(Default)]
 struct Slows {
@@ -38,7 +38,7 @@ struct Slows {
 
 impl SlowLog {
     /// Records a command, and drops the oldest entries beyond `len_max`.
-    pub(super) fn note(
+    pub(crate) fn note(
         &self,
         len_max: usize,
         at_s: u64,
@@ -62,16 +62,16 @@ impl SlowLog {
         slows.entries.truncate(len_max);
     }
 
-    pub(super) fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.0.lock().expect("no panic while held").entries.len()
     }
 
-    pub(super) fn reset(&self) {
+    pub(crate) fn reset(&self) {
         self.0.lock().expect("no panic while held").entries.clear();
     }
 
     /// The latest first.
-    pub(super) fn get(&self, count: Option<usize>) -> Reply {
+    pub(crate) fn get(&self, count: Option<usize>) -> Reply {
         let slows = self.0.lock().expect("no panic while held");
         let entries = slows.entries.iter().take(count.unwrap_or(usize::MAX));
         let entries = entries.map(|slow| {
@@ -114,7 +114,7 @@ fn abridged(args: &[&[u8]]) -> Vec<Bytes> {
 
 /// Latency spikes by event name.
 #[derive(Default)]
-pub(super) struct Spikes(Mutex<BTreeMap<&'static str, Event>>);
+pub(crate) struct Spikes(Mutex<BTreeMap<&'static str, Event>>);
 
 #[derive(Default)]
 struct Event {
@@ -124,7 +124,7 @@ struct Event {
 }
 
 impl Spikes {
-    pub(super) fn note(&self, event: &'static str, at_s: u64, took: Duration) {
+    pub(crate) fn note(&self, event: &'static str, at_s: u64, took: Duration) {
         let ms = took.as_millis() as u64;
         let mut events = self.0.lock().expect("no panic while held");
         let event = events.entry(event).or_default();
@@ -138,7 +138,7 @@ impl Spikes {
         }
     }
 
-    pub(super) fn latest(&self) -> Reply {
+    pub(crate) fn latest(&self) -> Reply {
         let events = self.0.lock().expect("no panic while held");
         let latest = events.iter().filter_map(|(name, event)| {
             let (second, ms) = event.spikes.back()?;
@@ -152,7 +152,7 @@ impl Spikes {
         Reply::Array(latest.collect())
     }
 
-    pub(super) fn history(&self, name: &str) -> Reply {
+    pub(crate) fn history(&self, name: &str) -> Reply {
         let events = self.0.lock().expect("no panic while held");
         let spikes = events.get(name).into_iter().flat_map(|event| &event.spikes);
         let spikes = spikes.map(|(second, ms)| {
@@ -162,7 +162,7 @@ impl Spikes {
     }
 
     /// Clears these events, or all, and returns their number.
-    pub(super) fn reset(&self, names: &[String]) -> Reply {
+    pub(crate) fn reset(&self, names: &[String]) -> Reply {
         let mut events = self.0.lock().expect("no panic while held");
         let before = events.len();
         events.retain(|name, _| !names.is_empty() && !names.iter().any(|wanted| wanted == name));

@@ -1,0 +1,77 @@
+//! The connected clients, and what applies to all of them: a pause, and the server's stop.
+
+mod entry;
+mod pause;
+
+use std::collections::BTreeMap;
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::SeqCst;
+use std::sync::{Arc, Mutex, MutexGuard};
+
+use tokio::sync::SetOnce;
+
+pub(super) use self::entry::{ClientEntry, TrackingInfo, unblocked_error};
+use self::pause::Pause;
+use super::connection::LastClient;
+use crate::env::{self, Stream};
+
+#[derive(Default)]
+pub(crate) struct Clients {
+    entries: Mutex<BTreeMap<u64, Arc<ClientEntry>>>,
+    last_id: AtomicU64,
+    stop: SetOnce<()>,
+    pub(super) pause: Pause,
+    pub(super) last_active: LastClient,
+    /// The sockets of clients that sent SHUTDOWN.
+    kept_open: Mutex<Vec<Stream>>,
+}
+
+impl Clients {
+    /// By id.
+    pub(super) fn all(&self) -> MutexGuard<'_, BTreeMap<u64, Arc<ClientEntry>>> {
+        self.entries.lock().expect("no panic while held")
+    }
+
+    pub(super) fn new_id(&self) -> u64 {
+        self.last_id.fetch_add(1, SeqCst) + 1
+    }
+
+    /// Later clients get higher ids.
+    pub(super) fn last_id(&self) -> u64 {
+        self.last_id.load(SeqCst)
+    }
+
+    /// Closes each connection after its pending replies.
+    pub(super) fn stop(&self) {
+        if self.stop.set(()).is_ok() {
+            self.all().values().for_each(|entry| entry.waker.wake());
+        }
+    }
+
+    /// Cheap enough to check for every request.
+    pub(super) fn is_stopping(&self) -> bool {
+        self.stop.initialized()
+    }
+
+    pub(super) async fn stopped(&self) {
+        self.stop.wait().await;
+    }
+
+    /// Runs a background task until the server stops.
+    pub(super) fn spawn_until_stopped(self: &Arc<Self>, task: impl Future + Send + 'static) {
+        let clients = self.clone();
+        env::spawn(async move {
+            tokio::select! {
+                biased;
+                () = clients.stopped() => {}
+                _ = task => {}
+            }
+        });
+    }
+
+    /// Keeps a socket open until the process exits.
+    pub(super) fn keep_open(&self, stream: Stream) {
+        let mut kept_open = self.kept_open.lock().expect("no panic while held");
+        kept_open.push(stream);
+    }
+}

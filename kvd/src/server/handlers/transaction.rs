@@ -1,0 +1,86 @@
+//! MULTI, DISCARD and WATCH. EXEC is in `connection::transaction`.
+
+use bytes::Bytes;
+use kvd_core::keyspace::{self, Db, KEY_BYTES_MAX};
+use kvd_core::resp::Reply;
+
+use crate::env::{self, Env};
+use crate::node::{ReadLevel, Reading};
+use crate::server::host::{Host, internal};
+use crate::server::reads::{ReadAttempts, Views, failed};
+use crate::server::session::{Session, Transaction, watched_bytes};
+
+pub(super) fn multi(session: &mut Session) -> Reply {
+    if session.transaction.is_some() {
+        return Reply::error("ERR MULTI calls can not be nested");
+    }
+    session.transaction = Some(Transaction::new(&session.watched, session.db));
+    Reply::Ok
+}
+
+pub(super) fn discard(session: &mut Session) -> Reply {
+    if session.transaction.take().is_none() {
+        return Reply::error("ERR DISCARD without MULTI");
+    }
+    session.watched.clear();
+    Reply::Ok
+}
+
+pub(super) async fn watch(
+    session: &mut Session,
+    host: &dyn Host,
+    views: &Views,
+    env: &Env,
+    mut keys: Vec<Bytes>,
+) -> Reply {
+    if session.transaction.is_some() {
+        return Reply::error("ERR WATCH inside MULTI is not allowed");
+    }
+    let (limits, db) = (host.limits(), session.db);
+    // An over-long key can never exist, and a key that is already watched keeps its first
+    // version.
+    keys.retain(|key| {
+        key.len() <= KEY_BYTES_MAX && !session.watched.contains_key(&(db, key.clone()))
+    });
+    let bytes = watched_bytes(session.watched.keys().map(|(_, key)| key).chain(&keys));
+    if bytes > limits.group_bytes_max {
+        let max = limits.group_bytes_max;
+        return Reply::error(format!(
+            "ERR watched keys are longer than {max} bytes (max-entry-bytes)"
+        ));
+    }
+    let mut attempts = ReadAttempts::new(ReadLevel::Linearizable);
+    loop {
+        let reading = match views.checked(session, &mut attempts, &[], false).await {
+            Ok((reading, _)) => reading,
+            Err(error) => return error.into_reply(),
+        };
+        let seen = env::blocking(&*env.workers, move || {
+            let seen = modified(&reading, db, &keys);
+            (keys, seen)
+        });
+        match seen.await {
+            // Remove expired keys first, or the transaction's own entry would change them.
+            Some((back, Ok((_, met_due)))) if attempts.must_repeat(met_due) => keys = back,
+            Some((keys, Ok((seen, _)))) => {
+                session
+                    .watched
+                    .extend(keys.into_iter().map(|key| (db, key)).zip(seen));
+                return Reply::Ok;
+            }
+            Some((_, Err(failure))) => return host.read_failed(&failed(failure)),
+            None => return internal(),
+        }
+    }
+}
+
+/// The versions of keys as WATCH records them, and whether any of the keys has expired.
+fn modified(
+    reading: &Reading,
+    db: Db,
+    keys: &[Bytes],
+) -> Result<(Vec<u64>, bool), keyspace::Failure> {
+    let view = reading.database(db)?;
+    let seen: Result<_, _> = keys.iter().map(|key| view.watch(key)).collect();
+    Ok((seen?, view.met_due()))
+}

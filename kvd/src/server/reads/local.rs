@@ -1,0 +1,31 @@
+//! The server's own reads, for its reports.
+
+use kvd_core::keyspace::View;
+
+use crate::env::{self, Env};
+use crate::node::ReadLevel;
+use crate::server::host::Host;
+
+/// The keys of all databases; `None` while the data cannot be read.
+pub(crate) async fn count_keys(host: &dyn Host, env: &Env) -> Option<u64> {
+    read_locally(host, env, |view| {
+        view.databases_in_use()
+            .ok()?
+            .map(|view| view.records_len().ok())
+            .sum()
+    })
+    .await
+}
+
+/// Reads on a worker and without a barrier, so that INFO works without a leader.
+pub(crate) async fn read_locally<T: Send + 'static>(
+    host: &dyn Host,
+    env: &Env,
+    read: fn(&View<'_>) -> Option<T>,
+) -> Option<T> {
+    if host.hang().is_some() {
+        return None;
+    }
+    let reading = host.read(ReadLevel::Local, 0).await.ok()?;
+    env::blocking(&*env.workers, move || read(&reading.view().ok()?)).await?
+}

@@ -1,0 +1,248 @@
+//! Clients' reads: `views` checks each view, `permits` limits the workers, and `executor` runs the
+//! commands. The [`Reader`] repeats these steps until the replies stand.
+
+mod executor;
+pub(super) mod local;
+mod permits;
+mod views;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use kvd_core::command::Flags;
+use kvd_core::command::replicated::eval::{ScriptOperation, caching_command};
+use kvd_core::level::CACHING_LEVEL;
+use kvd_core::resp::Reply;
+use tokio::time::{Instant, sleep};
+
+pub(super) use self::executor::ReadExecutor;
+use self::executor::ReadOptions;
+use self::permits::Permit;
+pub(super) use self::views::{ReadAttempts, Views, failed};
+use super::host::{Condition, Host};
+use super::logins::Logins;
+use super::proposed::BatchError;
+use super::replies::{HeldReply, ReplyStore};
+use super::request::Request;
+use super::session::{Session, Watched};
+use super::writes::Writer;
+use crate::env::{self, Env};
+use crate::metrics::Metrics;
+use crate::node::ReadLevel;
+use crate::raft::entry::{GroupBuilder, Rule};
+
+/// How often a query looks whether its index has been filled.
+const QUERY_POLL_INTERVAL: Duration = Duration::from_millis(10);
+
+/// The most reads that execute at once on an I/O thread.
+pub(super) const INLINE_READS_MAX: usize = 64;
+
+/// How the reads of one view relate.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Mode {
+    /// All execute, and their replies are built in memory.
+    Transaction,
+    /// At least one executes, and as many as fit in memory.
+    Pipeline { needs_worker: bool },
+}
+
+pub(crate) struct Reader {
+    host: Arc<dyn Host>,
+    env: Env,
+    metrics: Arc<Metrics>,
+    logins: Arc<Logins>,
+    writer: Arc<Writer>,
+    pub(super) views: Views,
+    executor: Arc<ReadExecutor>,
+}
+
+impl Reader {
+    pub(crate) fn new(
+        host: Arc<dyn Host>,
+        env: Env,
+        metrics: Arc<Metrics>,
+        logins: Arc<Logins>,
+        writer: Arc<Writer>,
+        views: Views,
+        executor: Arc<ReadExecutor>,
+    ) -> Self {
+        Reader {
+            host,
+            env,
+            metrics,
+            logins,
+            writer,
+            views,
+            executor,
+        }
+    }
+
+    pub(super) fn replies(&self) -> &Arc<ReplyStore> {
+        &self.executor.replies
+    }
+
+    /// Executes the reads of a transaction.
+    pub(super) async fn read_together(
+        &self,
+        session: &mut Session,
+        requests: Vec<Request>,
+        watched: Watched,
+    ) -> (Vec<Request>, Result<Vec<Reply>, BatchError>) {
+        let built = |held| match held {
+            HeldReply::Built(reply, _) => reply,
+            HeldReply::Encoded(_) => unreachable!("a transaction has no collector"),
+        };
+        let (requests, replies) = self
+            .read(session, requests, watched, Mode::Transaction)
+            .await;
+        (
+            requests,
+            replies.map(|held| held.into_iter().map(built).collect()),
+        )
+    }
+
+    /// Executes the first reads of a pipeline. Their replies have the shape of the protocol.
+    pub(super) async fn read_some(
+        &self,
+        session: &mut Session,
+        requests: Vec<Request>,
+        needs_worker: bool,
+    ) -> (Vec<Request>, Result<Vec<HeldReply>, BatchError>) {
+        self.read(
+            session,
+            requests,
+            Watched::new(),
+            Mode::Pipeline { needs_worker },
+        )
+        .await
+    }
+
+    /// Executes reads on one view. Returns the requests and their replies.
+    async fn read(
+        &self,
+        session: &mut Session,
+        mut requests: Vec<Request>,
+        mut watched: Watched,
+        mode: Mode,
+    ) -> (Vec<Request>, Result<Vec<HeldReply>, BatchError>) {
+        let together = mode == Mode::Transaction;
+        // A local read in a transaction must not weaken the consistency of the others.
+        let mut specs = requests.iter().map(|request| request.spec);
+        let local = !requests.is_empty() && specs.all(|spec| spec.has(Flags::LOCAL));
+        // An importer resumes and verifies by these replies, so `--read-level` must not weaken them.
+        let is_import = |request: &Request| request.spec.inherits(Flags::LINEARIZABLE);
+        let level = if local {
+            ReadLevel::Local
+        } else if !session.readonly && requests.iter().any(is_import) {
+            ReadLevel::Linearizable
+        } else {
+            session.read_level()
+        };
+        let mut cheap = mode != (Mode::Pipeline { needs_worker: true })
+            && requests.len() <= INLINE_READS_MAX
+            && requests
+                .iter()
+                .all(|request| request.spec.is_cheap(request.args.len()));
+        let mut has_cached = false;
+        let mut attempts = ReadAttempts::new(level);
+        let has_query = requests.iter().any(|request| request.spec.is_query());
+        let arrived = has_query.then(Instant::now);
+        loop {
+            let inline = cheap && self.host.reads_are_fast();
+            let (reading, permit) = match self
+                .views
+                .checked(session, &mut attempts, &requests, !inline)
+                .await
+            {
+                Ok(checked) => checked,
+                Err(error) => return (requests, Err(error)),
+            };
+            let how = ReadOptions {
+                caller: session.script_caller(requests.iter()),
+                seed: self.env.random.next(),
+                together,
+                protocol: session.protocol,
+                may_block: !inline,
+                lists_misses: session.settings.notify_keyspace_events.has_misses(),
+                may_log: level == ReadLevel::Linearizable,
+                tracks_scripts: session.tracker.has_tracked_scripts(),
+                has_cached,
+                user: session.login.restricted().filter(|_| has_query).cloned(),
+                arrived,
+            };
+            let outcome = if let Some(Permit { running, slice }) = permit {
+                let executor = self.executor.clone();
+                let ran = env::blocking(&*self.env.workers, move || {
+                    let outcome = executor.run(&reading, &requests, &watched, &how);
+                    drop((reading, running));
+                    (requests, watched, outcome)
+                });
+                let outcome;
+                (requests, watched, outcome) = Box::pin(slice.spend_on(ran))
+                    .await
+                    .expect("a command's panic is contained");
+                outcome
+            } else {
+                let outcome = self.executor.run(&reading, &requests, &watched, &how);
+                drop(reading);
+                outcome
+            };
+            match outcome {
+                Ok(seen) if attempts.must_repeat(seen.met_due) => {}
+                Ok(seen) if seen.must_wait => Box::pin(sleep(QUERY_POLL_INTERVAL)).await,
+                Ok(seen) if seen.needs_worker => cheap = false,
+                Ok(seen) if seen.needs_log => {
+                    let count = if together { requests.len() } else { 1 };
+                    let logged = &requests[..count];
+                    let has_level = self.host.ensure(Condition::Level("eval_ro", CACHING_LEVEL));
+                    if Box::pin(has_level).await.is_err() {
+                        let replies =
+                            Box::pin(self.writer.propose(session, logged.iter(), &watched)).await;
+                        let held = |(request, reply): (&Request, Reply)| match mode {
+                            Mode::Transaction => reply.into(),
+                            Mode::Pipeline { .. } => request.shaped(reply, session.protocol).into(),
+                        };
+                        let replies = replies.map(|all| logged.iter().zip(all).map(held).collect());
+                        return (requests, replies);
+                    }
+                    Box::pin(self.cache_scripts(session, logged)).await;
+                    has_cached = true;
+                }
+                Ok(seen) if seen.aborted => return (requests, Err(BatchError::Aborted)),
+                Ok(seen) => {
+                    session.tracker.note_script_reads(&seen.script_reads);
+                    self.metrics.looked_up(seen.lookups);
+                    for (db, key) in &seen.missed {
+                        self.host.audience().topics.notify(*db, "keymiss", key);
+                    }
+                    let checked = requests.iter().zip(seen.replies);
+                    let replies = checked
+                        .map(|(request, reply)| {
+                            self.logins
+                                .recheck(session, request)
+                                .err()
+                                .map_or(reply, HeldReply::from)
+                        })
+                        .collect();
+                    return (requests, Ok(replies));
+                }
+                Err(error) => return (requests, Err(self.host.read_failed(&error).into())),
+            }
+        }
+    }
+
+    /// Adds the scripts of EVAL_RO requests to the replicated cache. They can also run if that fails.
+    async fn cache_scripts(&self, session: &mut Session, requests: &[Request]) {
+        let mut group = GroupBuilder::new(Rule::Each);
+        for request in requests
+            .iter()
+            .filter(|request| request.spec.script_operation() == Some(ScriptOperation::Body))
+        {
+            if let Some(body) = request.args.slices().get(1) {
+                group.command(&caching_command(body));
+            }
+        }
+        let proposed = self.host.propose(group.finish()).await;
+        session.record_write(proposed.index());
+    }
+}

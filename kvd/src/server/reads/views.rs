@@ -1,0 +1,153 @@
+//! The checks that every read of a client passes: the barrier, its slots, its user and expiry.
+
+use std::pin::pin;
+use std::sync::Arc;
+
+use futures_util::FutureExt as _;
+use kvd_core::command::Flags;
+use kvd_core::resp::Reply;
+use kvd_core::{keyspace, storage};
+
+use super::permits::{Permit, TimeSlice, WorkerReads};
+use crate::node::{ReadLevel, Reading};
+use crate::routing::Routing;
+use crate::scripting::Scripts;
+use crate::server::host::{Condition, Host};
+use crate::server::proposed::BatchError;
+use crate::server::request::Request;
+use crate::server::session::Session;
+
+/// How often a read that finds expired keys advances replicated time and retries.
+const TICKS_MAX: usize = 4;
+
+/// The attempts of one read, each on a view of its own.
+pub(crate) struct ReadAttempts {
+    level: ReadLevel,
+    ticks: usize,
+    /// Replicated time must advance before the next view.
+    needs_tick: bool,
+}
+
+impl ReadAttempts {
+    pub(crate) fn new(level: ReadLevel) -> Self {
+        ReadAttempts {
+            level,
+            ticks: 0,
+            needs_tick: false,
+        }
+    }
+
+    /// Whether the read must drop its result and take another view. `met_due` says that it found a
+    /// key that has expired by the clock, but not yet in replicated time.
+    pub(crate) fn must_repeat(&mut self, met_due: bool) -> bool {
+        self.needs_tick =
+            met_due && self.level == ReadLevel::Linearizable && self.ticks < TICKS_MAX;
+        self.needs_tick
+    }
+}
+
+/// Hands out the views for clients' reads.
+pub(crate) struct Views {
+    host: Arc<dyn Host>,
+    routing: Arc<Routing>,
+    scripts: Arc<Scripts>,
+    worker_reads: WorkerReads,
+}
+
+impl Views {
+    pub(crate) fn new(host: Arc<dyn Host>, routing: Arc<Routing>, scripts: Arc<Scripts>) -> Self {
+        Views {
+            worker_reads: WorkerReads::default(),
+            host,
+            routing,
+            scripts,
+        }
+    }
+
+    /// The view for the next attempt, in which this shard serves all `requests`. With
+    /// `needs_permit`, it comes with the right to execute them on a worker.
+    ///
+    /// The login is then at least as new as the view, so the caller can check the requests again.
+    pub(crate) async fn checked(
+        &self,
+        session: &mut Session,
+        attempts: &mut ReadAttempts,
+        requests: &[Request],
+        needs_permit: bool,
+    ) -> Result<(Reading, Option<Permit>), BatchError> {
+        let (level, after) = (attempts.level, session.last_write);
+        if std::mem::take(&mut attempts.needs_tick) {
+            attempts.ticks += 1;
+            Box::pin(self.host.ensure(Condition::TimeAdvanced)).await?;
+        }
+        let reading = self.host.read(level, after).await?;
+        let (reading, permit) = if needs_permit {
+            let permit = self.permit_for(requests).map(Some);
+            Box::pin(self.admit_read(reading, (level, after), permit)).await?
+        } else {
+            (reading, None)
+        };
+        if self.routing.any() {
+            let ownership = reading.ownership();
+            if let Some(own) =
+                ownership.map_err(|failure| self.host.read_failed(&failed(failure)))?
+                && !requests
+                    .iter()
+                    .all(|request| request.slot_use().is_ok_and(|it| own.serves(it)))
+            {
+                return Err(BatchError::Misplaced);
+            }
+        }
+        session.refresh_login();
+        Ok((reading, permit))
+    }
+
+    /// Waits for `permit`, and returns it with a view that is at least as fresh as `reading`, which
+    /// was taken with `level` and `after`.
+    async fn admit_read<P>(
+        &self,
+        reading: Reading,
+        (level, after): (ReadLevel, u64),
+        permit: impl Future<Output = P>,
+    ) -> Result<(Reading, P), Reply> {
+        let mut permit = pin!(permit);
+        if let Some(permit) = permit.as_mut().now_or_never() {
+            return Ok((reading, permit));
+        }
+        let now_ms = reading.now_ms();
+        drop(reading);
+        let permit = permit.await;
+        // The barrier has been passed, and the node's state only advances. Another barrier would keep
+        // the permit idle for a round trip.
+        let reading = match self.host.read(ReadLevel::Local, after).await {
+            Ok(reading) => reading.not_before(now_ms),
+            Err(_) => self.host.read(level, after).await?,
+        };
+        Ok((reading, permit))
+    }
+
+    /// Waits for the right to execute these reads on a worker.
+    async fn permit_for(&self, requests: &[Request]) -> Permit {
+        let runs_script = |request: &Request| {
+            request.spec.has(Flags::INTERPRETED) && !request.spec.has(Flags::ALLOW_BUSY)
+        };
+        if requests.iter().any(runs_script) {
+            let (running, slice) = (self.scripts.reader().await, TimeSlice::default());
+            return Permit { running, slice };
+        }
+        let slice = match requests.iter().any(|request| request.spec.is_query()) {
+            true => self.worker_reads.slice().await,
+            false => TimeSlice::default(),
+        };
+        let running = self.worker_reads.permit().await;
+        Permit { running, slice }
+    }
+}
+
+/// An untyped read can fail only because of the engine.
+pub(crate) fn failed(failure: keyspace::Failure) -> storage::Error {
+    match failure {
+        keyspace::Failure::Engine(error) => error,
+        other => storage::Error::new(storage::ErrorKind::Corruption, other.to_string()),
+    }
+}

@@ -1,0 +1,152 @@
+//! Assembles the server's parts. Each part owns its state, and is handed only the parts that it needs.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering::SeqCst;
+
+use super::backups::Backups;
+use super::blocked::BlockedClients;
+use super::clients::{ClientEntry, Clients};
+use super::config::{Configurator, fit_maxclients};
+use super::cut_off::CutOff;
+use super::download::Downloads;
+use super::host::Host;
+use super::logins::Logins;
+use super::reads::{ReadExecutor, Reader, Views};
+use super::replies::ReplyStore;
+use super::sentinel::Sentinel;
+use super::session::{Session, Subscriptions, Tracker};
+use super::settings::LiveSettings;
+use super::stats::Stats;
+use super::writes::Writer;
+use crate::config::{LogLevel, Values};
+use crate::env::Env;
+use crate::routing::Routing;
+use crate::scripting::Scripts;
+
+/// All parts, for the code that passes requests to them or reports on them. Each needs only parts
+/// that stand before it.
+pub(crate) struct Shared {
+    pub(super) host: Arc<dyn Host>,
+    pub(super) env: Env,
+    pub(super) routing: Arc<Routing>,
+    pub(super) scripts: Arc<Scripts>,
+    pub(super) settings: Arc<LiveSettings>,
+    pub(super) clients: Arc<Clients>,
+    pub(super) logins: Arc<Logins>,
+    pub(super) stats: Stats,
+    pub(super) blocked: Arc<BlockedClients>,
+    pub(super) writer: Arc<Writer>,
+    pub(super) reader: Reader,
+    pub(super) operations: Operations,
+}
+
+/// The parts that no read or write passes through.
+pub(super) struct Operations {
+    pub(super) cut_off: Arc<CutOff>,
+    pub(super) sentinel: Arc<Sentinel>,
+    pub(super) config: Configurator,
+    pub(super) backups: Arc<Backups>,
+    pub(super) downloads: Downloads,
+    pub(super) run_id: String,
+}
+
+impl Shared {
+    pub(super) fn new(
+        host: Arc<dyn Host>,
+        mut values: Values,
+        env: Env,
+        set_log_level: fn(LogLevel),
+    ) -> Self {
+        let node = host.parts();
+        let (routing, scripts) = (node.routing, node.scripts);
+        routing.is_standalone.store(!values.cluster_enabled, SeqCst);
+        fit_maxclients(&*host, &mut values);
+        let settings = Arc::new(LiveSettings::new(values));
+        let clients = Arc::new(Clients::default());
+        let logins = Arc::new(Logins::new(
+            host.clone(),
+            settings.clone(),
+            node.access.clone(),
+            &clients,
+        ));
+        let stats = Stats::new(host.clone(), env.clock.clone(), node.metrics.clone());
+        let blocked = Arc::new(BlockedClients::new(
+            host.clone(),
+            settings.clone(),
+            routing.clone(),
+            clients.clone(),
+            env.clone(),
+        ));
+        let writer = Arc::new(Writer::new(host.clone(), logins.clone(), blocked.clone()));
+        let replies = Arc::new(ReplyStore::new(node.reply_spool, node.memory_budget_bytes));
+        let executor = ReadExecutor {
+            host: host.clone(),
+            scripts: scripts.clone(),
+            access: node.access.clone(),
+            replies: replies.clone(),
+        };
+        let reader = Reader::new(
+            host.clone(),
+            env.clone(),
+            node.metrics.clone(),
+            logins.clone(),
+            writer.clone(),
+            Views::new(host.clone(), routing.clone(), scripts.clone()),
+            executor.into(),
+        );
+        let cut_off = Arc::new(CutOff::new(
+            host.clone(),
+            settings.clone(),
+            routing.clone(),
+            clients.clone(),
+        ));
+        let sentinel = Sentinel::new(
+            host.clone(),
+            settings.clone(),
+            clients.clone(),
+            cut_off.clone(),
+        );
+        let config = Configurator::new(
+            host.clone(),
+            settings.clone(),
+            scripts.clone(),
+            node.access,
+            replies,
+            set_log_level,
+            &env,
+        );
+        let backups = Backups::new(host.clone(), settings.clone(), node.metrics, env.clone());
+        let digits = [(); 3].map(|()| format!("{:016x}", env.random.next()));
+        let operations = Operations {
+            cut_off,
+            sentinel: sentinel.into(),
+            config,
+            backups: backups.into(),
+            downloads: Downloads::new(&env),
+            run_id: digits.concat()[..40].to_owned(),
+        };
+        Shared {
+            host,
+            env,
+            routing,
+            scripts,
+            settings,
+            clients,
+            logins,
+            stats,
+            blocked,
+            writer,
+            reader,
+            operations,
+        }
+    }
+
+    pub(super) fn new_session(&self, entry: Arc<ClientEntry>) -> Session {
+        self.logins.access.notice_pause();
+        let (settings, login) = (self.settings.get(), self.logins.reset_login(&entry));
+        let sentinel = self.operations.sentinel.clone();
+        let subscriptions = Subscriptions::new(entry.clone(), sentinel, self.routing.clone());
+        let tracker = Tracker::new(self.host.clone(), entry.clone());
+        Session::new(entry, settings, login, subscriptions, tracker)
+    }
+}
