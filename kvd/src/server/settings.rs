@@ -4,6 +4,8 @@ use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::SeqCst;
 use std::sync::{Arc, Mutex};
 
+use kvd_core::lock::Locked as _;
+
 use crate::config::Values;
 
 pub(crate) struct LiveSettings {
@@ -20,7 +22,7 @@ impl LiveSettings {
     }
 
     pub(super) fn get(&self) -> Arc<Values> {
-        self.values.lock().expect("no panic while held").clone()
+        self.values.locked().clone()
     }
 
     /// A connection keeps its copy until this changes.
@@ -29,7 +31,7 @@ impl LiveSettings {
     }
 
     pub(super) fn replace(&self, values: Values) {
-        *self.values.lock().expect("no panic while held") = values.into();
+        *self.values.locked() = values.into();
         self.version.fetch_add(1, SeqCst);
     }
 }

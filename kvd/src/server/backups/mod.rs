@@ -3,9 +3,10 @@
 mod directory;
 
 use std::io;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use kvd_core::lock::Locked as _;
 use kvd_core::resp::Reply;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep, timeout};
@@ -137,10 +138,6 @@ impl Backups {
         }
     }
 
-    fn history(&self) -> MutexGuard<'_, BackupHistory> {
-        self.history.lock().expect("no panic while held")
-    }
-
     /// Starts the schedule. Returns when the newest backup is known, unless the directory hangs.
     pub(super) async fn start(self: &Arc<Self>, clients: &Arc<Clients>) {
         let (backups, (looked, found)) = (self.clone(), oneshot::channel::<()>());
@@ -154,12 +151,12 @@ impl Backups {
     }
 
     pub(super) fn last_save(&self) -> u64 {
-        self.history().last_save()
+        self.history.locked().last_save()
     }
 
     /// When the last backup was taken, if there is one.
     pub(super) fn last_time_ms(&self) -> Option<u64> {
-        self.history().last.as_ref().map(|last| last.time_ms)
+        self.history.locked().last.as_ref().map(|last| last.time_ms)
     }
 
     /// Looks up the newest backup on disk, so that its age and the schedule survive a restart.
@@ -177,7 +174,7 @@ impl Backups {
             }
             _ => None,
         };
-        let mut backups = self.history();
+        let mut backups = self.history.locked();
         let (is_empty, last) = last.unzip();
         (backups.node, backups.last, backups.last_is_empty) = (node, last, is_empty == Some(true));
     }
@@ -187,14 +184,15 @@ impl Backups {
         loop {
             if let Some(interval) = self.settings.get().backup_interval {
                 let status = self.host.status();
-                if self.history().node != status.id {
+                if self.history.locked().node != status.id {
                     self.find_last_backup().await;
                 }
-                let was_empty = self.history().last_is_empty;
+                let was_empty = self.history.locked().last_is_empty;
                 let has_keys = was_empty && count_keys(&*self.host, &self.env).await > Some(0);
-                let is_due = self
-                    .history()
-                    .is_due(interval, self.env.clock.wall_ms(), has_keys);
+                let is_due =
+                    self.history
+                        .locked()
+                        .is_due(interval, self.env.clock.wall_ms(), has_keys);
                 // Waiting for the cluster to form is not a failure.
                 if is_due && status.leader.is_some() && !status.loading {
                     self.start_backup();
@@ -213,7 +211,7 @@ impl Backups {
                 tracing::error!(directory = %self.backup_dir().path.display(), "{stall}");
             }
             was_stalled = stall.is_some();
-            self.report(&self.history());
+            self.report(&self.history.locked());
             sleep(POLL).await;
         }
     }
@@ -232,19 +230,19 @@ impl Backups {
 
     fn report(&self, backups: &BackupHistory) {
         let problem = self.problem(backups);
-        *(self.metrics.backup_error.lock()).expect("no panic while held") = problem;
+        *self.metrics.backup_error.locked() = problem;
     }
 
     /// Starts a backup unless one is running, and returns the reply of BGSAVE.
     pub(super) fn start_backup(self: &Arc<Self>) -> Reply {
-        match &mut self.history().running_since {
+        match &mut self.history.locked().running_since {
             Some(_) => return Reply::error("ERR Background save already in progress"),
             idle => *idle = Some(Instant::now()),
         }
         let this = self.clone();
         env::spawn(async move {
             let outcome = this.write_backup().await;
-            let mut backups = this.history();
+            let mut backups = this.history.locked();
             backups.finish(outcome);
             this.report(&backups);
         });
@@ -289,7 +287,7 @@ impl Backups {
     /// The backup fields of INFO's `# Persistence`, for a node that has applied this index.
     pub(super) fn info(&self, applied: u64) -> Vec<(&'static str, String)> {
         let interval = self.settings.get().backup_interval.unwrap_or_default();
-        let backups = self.history();
+        let backups = self.history.locked();
         let last = backups.last.as_ref();
         let (index, time_ms, bytes) =
             last.map_or((0, 0, 0), |last| (last.index, last.time_ms, last.bytes));

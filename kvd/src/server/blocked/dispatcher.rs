@@ -10,6 +10,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use kvd_core::command::data::blocking::{Step, Supplies};
 use kvd_core::command::data::wait_queue::Queue;
+use kvd_core::lock::Locked as _;
 use tokio::time::{Instant, sleep_until};
 
 use super::plan::Heads;
@@ -48,7 +49,7 @@ pub(super) async fn run(blocked: Arc<BlockedClients>) {
                 probe_at = Instant::now() + PROBE_INTERVAL;
             }
             () = blocked.awaited().wake.notified() => {
-                let _yielding = std::mem::take(&mut blocked.state().yielding);
+                let _yielding = std::mem::take(&mut blocked.state.locked().yielding);
                 for _ in 0..CHAIN_ROUNDS_MAX {
                     if !round(&blocked, &mut timers).await {
                         break;
@@ -61,7 +62,7 @@ pub(super) async fn run(blocked: Arc<BlockedClients>) {
 
 /// Returns whether no client is left. The next one then starts a new dispatcher.
 fn retire(blocked: &BlockedClients) -> bool {
-    let mut state = blocked.state();
+    let mut state = blocked.state.locked();
     state.has_dispatcher = !state.places.is_empty() || !state.yielding.is_empty();
     !state.has_dispatcher
 }
@@ -77,7 +78,7 @@ async fn read_or_release(blocked: &BlockedClients) -> Option<Reading> {
         (Err(error), _) | (_, Some(error)) => error,
     };
     let served = Served::from(BatchError::from(error));
-    let waiters: Vec<_> = (blocked.state().places.values().flatten())
+    let waiters: Vec<_> = (blocked.state.locked().places.values().flatten())
         .map(|place| place.waiter.clone())
         .collect();
     for waiter in waiters {
@@ -90,7 +91,7 @@ async fn read_or_release(blocked: &BlockedClients) -> Option<Reading> {
 async fn round(blocked: &Arc<BlockedClients>, timers: &mut Timers) -> bool {
     let (signalled, mut heads) = (blocked.awaited().take_signalled(), Heads::default());
     // A client that blocks from here on is left out, and signals again the changes that it has missed.
-    blocked.state().round += 1;
+    blocked.state.locked().round += 1;
     for queue in signalled {
         let head = next_in(blocked, &queue, 0);
         heads.push(queue, head);
@@ -125,7 +126,7 @@ fn next_in(
 ) -> Option<(Queued, Arc<Waiter>)> {
     loop {
         let queued = blocked.awaited().next_in(queue, after)?;
-        let state = blocked.state();
+        let state = blocked.state.locked();
         if let Some(Some(place)) = state.places.get(&queued.ticket)
             && place.blocked_in_round < state.round
             && place.waiter.is_waiting()

@@ -10,13 +10,14 @@ mod timers;
 mod waiter;
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
 use kvd_core::command::Failure;
 use kvd_core::command::data::blocking::Step;
 use kvd_core::keyspace::Db;
+use kvd_core::lock::Locked as _;
 use tokio::sync::oneshot;
 
 pub(super) use self::waiter::{Recheck, Served, Waiter};
@@ -65,7 +66,7 @@ impl BlockedClients {
     pub(super) async fn yield_to_waiters(&self) {
         let (done, round) = oneshot::channel();
         {
-            let mut state = self.state();
+            let mut state = self.state.locked();
             if !state.has_dispatcher {
                 return;
             }
@@ -82,10 +83,6 @@ impl BlockedClients {
             Failure::Answer(reply) => reply,
             Failure::Engine(error) => self.host.read_failed(&error),
         })
-    }
-
-    fn state(&self) -> MutexGuard<'_, Places> {
-        self.state.lock().expect("no panic while held")
     }
 }
 
@@ -117,7 +114,7 @@ pub(super) struct Ticket {
 
 impl Ticket {
     pub(super) fn take(blocked: &Arc<BlockedClients>, keys: Vec<(Db, Bytes)>) -> Self {
-        let mut state = blocked.state();
+        let mut state = blocked.state.locked();
         state.last_ticket += 1;
         let number = state.last_ticket;
         state.places.insert(number, None);
@@ -144,7 +141,7 @@ impl Ticket {
 
     /// Hands the client to the dispatcher.
     pub(super) fn block(&self, waiter: &Arc<Waiter>) {
-        let mut state = self.blocked.state();
+        let mut state = self.blocked.state.locked();
         let place = Place {
             waiter: waiter.clone(),
             blocked_in_round: state.round,
@@ -162,7 +159,7 @@ impl Ticket {
 
 impl Drop for Ticket {
     fn drop(&mut self) {
-        let place = self.blocked.state().places.remove(&self.number);
+        let place = self.blocked.state.locked().places.remove(&self.number);
         if let Some(Place { waiter, .. }) = place.flatten() {
             waiter.leave();
             self.blocked.awaited().dequeue(self.number, waiter.queues());

@@ -10,6 +10,7 @@ use futures_util::task::AtomicWaker;
 use kvd_core::command::session::effect::{ClientKind, Unblocked};
 use kvd_core::keyspace::Db;
 use kvd_core::level::Redis;
+use kvd_core::lock::Locked as _;
 use kvd_core::resp::Reply;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
@@ -141,7 +142,7 @@ impl ClientEntry {
     }
 
     pub(crate) fn info(&self) -> MutexGuard<'_, ClientInfo> {
-        self.info.lock().expect("no panic while held")
+        self.info.locked()
     }
 
     /// Records that all replies so far are written.
@@ -163,20 +164,20 @@ impl ClientEntry {
     /// Marks the client as blocked until the receiver, which CLIENT UNBLOCK signals, is dropped.
     pub(crate) fn block(&self) -> oneshot::Receiver<Unblocked> {
         let (unblock, told) = oneshot::channel();
-        *self.blocked.lock().expect("no panic while held") = Some(unblock);
+        *self.blocked.locked() = Some(unblock);
         told
     }
 
     /// Whether it waits in a blocking command or for the end of a pause.
     pub(crate) fn is_blocked(&self) -> bool {
         let paused = self.info().paused;
-        let blocked = self.blocked.lock().expect("no panic while held");
+        let blocked = self.blocked.locked();
         paused || blocked.as_ref().is_some_and(|told| !told.is_closed())
     }
 
     /// Unblocks the client. Returns whether it was blocked.
     pub(crate) fn unblock(&self, with: Unblocked) -> bool {
-        let blocked = self.blocked.lock().expect("no panic while held").take();
+        let blocked = self.blocked.locked().take();
         blocked.is_some_and(|told| told.send(with).is_ok())
     }
 

@@ -8,6 +8,7 @@ use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::SeqCst;
 use std::sync::{Arc, Mutex, MutexGuard};
 
+use kvd_core::lock::Locked as _;
 use tokio::sync::SetOnce;
 
 pub(super) use self::entry::{ClientEntry, TrackingInfo, unblocked_error};
@@ -29,7 +30,7 @@ pub(crate) struct Clients {
 impl Clients {
     /// By id.
     pub(super) fn all(&self) -> MutexGuard<'_, BTreeMap<u64, Arc<ClientEntry>>> {
-        self.entries.lock().expect("no panic while held")
+        self.entries.locked()
     }
 
     pub(super) fn new_id(&self) -> u64 {
@@ -71,7 +72,6 @@ impl Clients {
 
     /// Keeps a socket open until the process exits.
     pub(super) fn keep_open(&self, stream: Stream) {
-        let mut kept_open = self.kept_open.lock().expect("no panic while held");
-        kept_open.push(stream);
+        self.kept_open.locked().push(stream);
     }
 }

@@ -8,6 +8,7 @@ use std::sync::{Arc, Mutex, OnceLock};
 use bytes::Bytes;
 use kvd_core::command::session::effect::Config;
 use kvd_core::keyspace::DATABASES;
+use kvd_core::lock::Locked as _;
 use kvd_core::resp::{Reply, glob};
 
 use self::tls::TlsChanges;
@@ -184,7 +185,7 @@ impl Configurator {
         credentials: Option<Credentials>,
     ) -> Result<(), Reply> {
         // Concurrent changes must not overwrite each other.
-        let _one = self.changing.lock().expect("no panic while held");
+        let _one = self.changing.locked();
         let ConfigChange {
             mut values,
             backend_options,

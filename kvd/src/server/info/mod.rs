@@ -12,6 +12,7 @@ use std::time::Duration;
 use kvd_core::command::replicated::eval::cached_scripts;
 use kvd_core::command::session::effect::ClientKind;
 use kvd_core::keyspace::{Failure, View};
+use kvd_core::lock::Locked as _;
 use kvd_core::pubsub::Family;
 
 pub(super) use self::memory_stats::memory_stats;
@@ -290,12 +291,7 @@ pub(super) async fn sample_gauges(shared: Arc<Shared>) {
             memory_bytes: Some(Usage::now().resident_bytes),
             last_backup_ms: shared.operations.backups.last_time_ms(),
         };
-        *shared
-            .stats
-            .metrics
-            .gauges
-            .lock()
-            .expect("no panic while held") = gauges;
+        *shared.stats.metrics.gauges.locked() = gauges;
         tokio::time::sleep(SAMPLE_INTERVAL).await;
     }
 }

@@ -7,9 +7,10 @@ use std::collections::BTreeMap;
 use std::io::ErrorKind;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use kvd_core::lock::Locked as _;
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
 
@@ -42,10 +43,6 @@ impl Default for Handshakes {
 }
 
 impl Handshakes {
-    fn tasks(&self) -> MutexGuard<'_, BTreeMap<u64, JoinHandle<()>>> {
-        self.tasks.lock().expect("no panic while held")
-    }
-
     fn warn(&self, client: &str, error: &str) {
         let host = address::split(client).0;
         if let Some(held_back) = self.warnings.pass(format!("{host} {error}")) {
@@ -57,10 +54,10 @@ impl Handshakes {
     pub(super) fn start(self: &Arc<Self>, handshake: impl Future + Send + 'static) {
         let (this, id) = (self.clone(), self.next.fetch_add(1, Relaxed));
         // Locked first, so that the task cannot remove its entry before it exists.
-        let mut tasks = self.tasks();
+        let mut tasks = self.tasks.locked();
         let task = env::spawn(async move {
             handshake.await;
-            this.tasks().remove(&id);
+            this.tasks.locked().remove(&id);
         });
         tasks.insert(id, task);
     }
@@ -90,7 +87,7 @@ impl Handshakes {
     /// socket is closed. Returns whether it did.
     pub(super) async fn drop_excess(&self, free: usize) -> bool {
         let oldest = {
-            let mut tasks = self.tasks();
+            let mut tasks = self.tasks.locked();
             (tasks.len().saturating_sub(SPARE) > free).then(|| tasks.pop_first())
         };
         let Some((_, task)) = oldest.flatten() else {

@@ -8,6 +8,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 
 use kvd_core::command::lookup;
 use kvd_core::command::replicated::acl::{DEFAULT_USER, User};
+use kvd_core::lock::Locked as _;
 
 use super::clients::{ClientEntry, Clients};
 use super::host::Host;
@@ -28,7 +29,7 @@ pub(crate) struct SharedLogin {
 
 impl SharedLogin {
     pub(crate) fn lock(&self) -> MutexGuard<'_, Login> {
-        self.login.lock().expect("no panic while held")
+        self.login.locked()
     }
 }
 

@@ -9,10 +9,11 @@ mod replies;
 mod view;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
+use kvd_core::lock::Locked as _;
 use kvd_core::pubsub::Message;
 use tokio::time::{Instant, sleep};
 
@@ -84,10 +85,6 @@ impl Sentinel {
         }
     }
 
-    fn health(&self) -> MutexGuard<'_, Health> {
-        self.health.lock().expect("no panic while held")
-    }
-
     /// The Sentinel port has its own, so that no message of the applications reaches it.
     pub(super) fn topics(&self, audience: Audience) -> &Topics {
         match audience {
@@ -154,18 +151,19 @@ impl Sentinel {
 
     /// Publishes the changes since the last call. `absent` is a new report from the leader.
     pub(super) fn announce_changes(&self, absent: Option<Vec<NodeId>>) {
-        let mut announced = self.announced.lock().expect("no panic while held");
+        let mut announced = self.announced.locked();
         let (status, settings) = (self.host.status(), self.settings.get());
         let is_cut_off = self.cut_off.is_cut_off();
         let leaderless = self
-            .health()
+            .health
+            .locked()
             .update(&status, absent, is_cut_off, Instant::now());
         // A transfer of leadership leaves a short gap, in which no master is down.
         if leaderless.is_some_and(|time| time < settings.election_timeout / 2) {
             return;
         }
         if leaderless.is_some() {
-            self.health().keep_down(&status, Instant::now());
+            self.health.locked().keep_down(&status, Instant::now());
         }
         let values = &settings;
         for (audience, has_port) in [
@@ -191,7 +189,7 @@ impl Sentinel {
             _ => audience == Audience::Tls,
         };
         let status = for_transport(&*self.host, status, tls);
-        let health = self.health().clone();
+        let health = self.health.locked().clone();
         View::new(&status, &health, &values, |peer| match audience {
             Audience::SentinelPort => self.host.addr(MemberPort::Sentinel { of: peer }),
             _ => Some(peer.member.client_addr.clone()),

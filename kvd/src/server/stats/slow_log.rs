@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kvd_core::command::replicated::acl::redacted;
+use kvd_core::lock::Locked as _;
 use kvd_core::resp::Reply;
 
 /// Arguments of a request that are kept; the last one says how many more there were.
@@ -48,7 +49,7 @@ impl SlowLog {
         name: &str,
     ) {
         let args = abridged(&redacted(args));
-        let mut slows = self.0.lock().expect("no panic while held");
+        let mut slows = self.0.locked();
         let id = slows.next;
         slows.next += 1;
         slows.entries.push_front(Slow {
@@ -63,16 +64,16 @@ impl SlowLog {
     }
 
     pub(crate) fn len(&self) -> usize {
-        self.0.lock().expect("no panic while held").entries.len()
+        self.0.locked().entries.len()
     }
 
     pub(crate) fn reset(&self) {
-        self.0.lock().expect("no panic while held").entries.clear();
+        self.0.locked().entries.clear();
     }
 
     /// The latest first.
     pub(crate) fn get(&self, count: Option<usize>) -> Reply {
-        let slows = self.0.lock().expect("no panic while held");
+        let slows = self.0.locked();
         let entries = slows.entries.iter().take(count.unwrap_or(usize::MAX));
         let entries = entries.map(|slow| {
             Reply::Array(vec![
@@ -126,7 +127,7 @@ struct Event {
 impl Spikes {
     pub(crate) fn note(&self, event: &'static str, at_s: u64, took: Duration) {
         let ms = took.as_millis() as u64;
-        let mut events = self.0.lock().expect("no panic while held");
+        let mut events = self.0.locked();
         let event = events.entry(event).or_default();
         event.longest_ms = event.longest_ms.max(ms);
         match event.spikes.back_mut() {
@@ -139,7 +140,7 @@ impl Spikes {
     }
 
     pub(crate) fn latest(&self) -> Reply {
-        let events = self.0.lock().expect("no panic while held");
+        let events = self.0.locked();
         let latest = events.iter().filter_map(|(name, event)| {
             let (second, ms) = event.spikes.back()?;
             Some(Reply::Array(vec![
@@ -153,7 +154,7 @@ impl Spikes {
     }
 
     pub(crate) fn history(&self, name: &str) -> Reply {
-        let events = self.0.lock().expect("no panic while held");
+        let events = self.0.locked();
         let spikes = events.get(name).into_iter().flat_map(|event| &event.spikes);
         let spikes = spikes.map(|(second, ms)| {
             Reply::Array(vec![Reply::Int(*second as i64), Reply::Int(*ms as i64)])
@@ -163,7 +164,7 @@ impl Spikes {
 
     /// Clears these events, or all, and returns their number.
     pub(crate) fn reset(&self, names: &[String]) -> Reply {
-        let mut events = self.0.lock().expect("no panic while held");
+        let mut events = self.0.locked();
         let before = events.len();
         events.retain(|name, _| !names.is_empty() && !names.iter().any(|wanted| wanted == name));
         Reply::Int((before - events.len()) as i64)
