@@ -28,20 +28,19 @@ pub(crate) const ROWS: &[Spec] = &[container::row("client", CLIENT)
         "Commands about this connection and the others",
     )];
 
-const CLIENT: &[Spec] = &[
+const CLIENT: &[Spec] = &Group::Connection.rows([
     Spec::session("client|id", 2, |_| Ok(Effect::Client(Client::Id)))
         .flags(Flags::SENTINEL)
         .flags(ALWAYS.with(NOSCRIPT))
-        .docs(Group::Connection, "5.0.0", "", "Returns the client id"),
+        .about("5.0.0", "", "Returns the client id"),
     Spec::session("client|info", 2, |_| Ok(Effect::Client(Client::Info)))
         .flags(Flags::SENTINEL)
         .flags(ALWAYS.with(NOSCRIPT))
-        .docs(Group::Connection, "6.2.0", "", "Describes this connection"),
+        .about("6.2.0", "", "Describes this connection"),
     Spec::session("client|list", -2, client_list)
         .flags(ADMIN)
         .complexity("O(N) with N connections")
-        .docs(
-            Group::Connection,
+        .about(
             "2.4.0",
             "[TYPE type | ID client-id [client-id ...]]",
             "Lists the connections",
@@ -49,26 +48,15 @@ const CLIENT: &[Spec] = &[
     Spec::session("client|setname", 3, client_setname)
         .flags(Flags::SENTINEL)
         .flags(ALWAYS.with(NOSCRIPT))
-        .docs(
-            Group::Connection,
-            "2.6.9",
-            "connection-name",
-            "Names this connection",
-        ),
+        .about("2.6.9", "connection-name", "Names this connection"),
     Spec::session("client|getname", 2, |_| Ok(Effect::Client(Client::GetName)))
         .flags(Flags::SENTINEL)
         .flags(ALWAYS.with(NOSCRIPT))
-        .docs(
-            Group::Connection,
-            "2.6.9",
-            "",
-            "Returns this connection's name",
-        ),
+        .about("2.6.9", "", "Returns this connection's name"),
     Spec::session("client|setinfo", 4, client_setinfo)
         .flags(Flags::SENTINEL)
         .flags(ALWAYS.with(NOSCRIPT))
-        .docs(
-            Group::Connection,
+        .about(
             "7.2.0",
             "LIB-NAME libname | LIB-VER libver",
             "Sets the name or version of the client library",
@@ -77,8 +65,7 @@ const CLIENT: &[Spec] = &[
         .action(|args| kill_action(args).map(Ok))
         .flags(ADMIN)
         .complexity("O(N) with N connections")
-        .docs(
-            Group::Connection,
+        .about(
             "2.4.0",
             "ip:port | [ID client-id] [TYPE type] [USER username] [ADDR ip:port] [LADDR ip:port] \
              [SKIPME yesno] [MAXAGE seconds]",
@@ -87,8 +74,7 @@ const CLIENT: &[Spec] = &[
     Spec::session("client|reply", 3, client_reply)
         .flags(Flags::SENTINEL)
         .flags(ALWAYS.with(NOSCRIPT).with(Flags::NO_MULTI))
-        .docs(
-            Group::Connection,
+        .about(
             "3.2.0",
             "ON | OFF | SKIP",
             "Turns replies on or off, or skips the next one",
@@ -97,8 +83,7 @@ const CLIENT: &[Spec] = &[
         .action(|args| Some(yes_or_no(args[2], "ON", "OFF").map(Action::NoEvict)))
         .flags(Flags::SENTINEL)
         .flags(ADMIN)
-        .docs(
-            Group::Connection,
+        .about(
             "7.0.0",
             "ON | OFF",
             "Changes nothing: clients are not evicted",
@@ -107,8 +92,7 @@ const CLIENT: &[Spec] = &[
         .action(|args| Some(yes_or_no(args[2], "ON", "OFF").map(Action::NoTouch)))
         .flags(Flags::SENTINEL)
         .flags(ALWAYS.with(NOSCRIPT))
-        .docs(
-            Group::Connection,
+        .about(
             "7.2.0",
             "ON | OFF",
             "Changes nothing: access times are not recorded",
@@ -117,8 +101,7 @@ const CLIENT: &[Spec] = &[
         .flags(Flags::SENTINEL)
         .flags(ALWAYS.with(NOSCRIPT).with(Flags::TRACKING_CONTROL))
         .complexity("O(1), and O(N) with N keys for each invalidation")
-        .docs(
-            Group::Connection,
+        .about(
             "6.0.0",
             "OFF | ON [REDIRECT client-id] [PREFIX prefix [PREFIX prefix ...]] [BCAST] [OPTIN] \
              [OPTOUT] [NOLOOP]",
@@ -126,40 +109,31 @@ const CLIENT: &[Spec] = &[
         ),
     Spec::session("client|caching", 3, caching)
         .flags(ALWAYS.with(NOSCRIPT).with(Flags::TRACKING_CONTROL))
-        .docs(
-            Group::Connection,
+        .about(
             "6.0.0",
             "YES | NO",
             "Sets whether the keys of the next command are tracked",
         ),
     Spec::session("client|getredir", 2, getredir)
         .flags(ALWAYS.with(NOSCRIPT))
-        .docs(
-            Group::Connection,
+        .about(
             "6.0.0",
             "",
             "Returns the id of the client that receives this connection's invalidations",
         ),
     Spec::session("client|trackinginfo", 2, trackinginfo)
         .flags(ALWAYS.with(NOSCRIPT))
-        .docs(
-            Group::Connection,
-            "6.2.0",
-            "",
-            "Returns this connection's tracking options",
-        ),
+        .about("6.2.0", "", "Returns this connection's tracking options"),
     Spec::session("client|capa", -3, client_capa)
         .flags(ALWAYS.with(NOSCRIPT).with(Flags::FROM_VALKEY))
-        .docs(
-            Group::Connection,
+        .about(
             "8.0.0",
             "capability [capability ...]",
             "Declares client capabilities; `redirect` enables -REDIRECT to the leader",
         ),
     Spec::session("client|pause", -3, client_pause)
         .flags(ADMIN)
-        .docs(
-            Group::Connection,
+        .about(
             "3.0.0",
             "timeout [WRITE | ALL]",
             "Pauses all commands, or only writes, on this node",
@@ -167,18 +141,17 @@ const CLIENT: &[Spec] = &[
     Spec::session("client|unpause", 2, |_| Ok(Effect::Client(Client::Unpause)))
         .flags(ADMIN)
         .complexity("O(N) with N held clients")
-        .docs(Group::Connection, "6.2.0", "", "Ends a pause"),
+        .about("6.2.0", "", "Ends a pause"),
     Spec::session("client|unblock", -3, client_unblock)
         .flags(ADMIN)
         .complexity("O(log N) with N connections")
-        .docs(
-            Group::Connection,
+        .about(
             "5.0.0",
             "client-id [TIMEOUT | ERROR]",
             "Unblocks a waiting client, as if by a timeout or with an error",
         ),
-    container::help("client|help", Group::Connection, "5.0.0"),
-];
+    container::help("client|help", "5.0.0"),
+]);
 
 pub(crate) fn client_name(arg: &[u8]) -> Result<Bytes, Reply> {
     if !is_plain(arg) {

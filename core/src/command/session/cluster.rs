@@ -16,19 +16,13 @@ pub(crate) const ROWS: &[Spec] = &[container::row("cluster", CLUSTER)
     .flags(Flags::CLUSTER_ONLY.with(Flags::NODE_LOCAL))
     .docs(Group::Cluster, "3.0.0", "", "Commands about the cluster")];
 
-const CLUSTER: &[Spec] = &[
+const CLUSTER: &[Spec] = &Group::Cluster.rows([
     Spec::session("cluster|slots", 2, |_| Ok(Effect::Cluster(Cluster::Slots)))
         .flags(Flags::STALE)
-        .docs(
-            Group::Cluster,
-            "3.0.0",
-            "",
-            "Returns the mapping of slots to nodes",
-        ),
+        .about("3.0.0", "", "Returns the mapping of slots to nodes"),
     Spec::session("cluster|shards", 2, cluster_shards)
         .flags(Flags::STALE)
-        .docs(
-            Group::Cluster,
+        .about(
             "7.0.0",
             "",
             "Returns the mapping of slots to nodes, by shard",
@@ -36,36 +30,25 @@ const CLUSTER: &[Spec] = &[
     Spec::session("cluster|nodes", 2, |_| Ok(Effect::Cluster(Cluster::Nodes)))
         .flags(Flags::STALE)
         .complexity("O(N) with N members")
-        .docs(Group::Cluster, "3.0.0", "", "Lists the members"),
+        .about("3.0.0", "", "Lists the members"),
     Spec::session("cluster|info", 2, |_| Ok(Effect::Cluster(Cluster::Info)))
         .flags(Flags::STALE)
-        .docs(
-            Group::Cluster,
-            "3.0.0",
-            "",
-            "Returns the state of the cluster as text",
-        ),
+        .about("3.0.0", "", "Returns the state of the cluster as text"),
     Spec::session("cluster|myid", 2, |_| Ok(Effect::Cluster(Cluster::MyId)))
         .flags(Flags::STALE)
-        .docs(Group::Cluster, "3.0.0", "", "Returns this node's id"),
+        .about("3.0.0", "", "Returns this node's id"),
     Spec::node("cluster|myshardid", 2, |_| Some(Ok(Action::ShardId)))
         .flags(Flags::STALE)
-        .docs(
-            Group::Cluster,
-            "7.2.0",
-            "",
-            "Returns the id of this node's shard",
-        ),
+        .about("7.2.0", "", "Returns the id of this node's shard"),
     Spec::session("cluster|keyslot", 3, cluster_keyslot)
         .flags(Flags::STALE)
         .complexity("O(N) with N bytes of the key")
-        .docs(Group::Cluster, "3.0.0", "key", "Returns the slot of a key"),
+        .about("3.0.0", "key", "Returns the slot of a key"),
     Spec::read("cluster|countkeysinslot", 3, cluster_countkeysinslot)
         .flags(Flags::STALE.with(Flags::LOCAL).with(COSTLY))
         .check(|args| slot(args[2]).map(drop))
         .complexity("O(N) with N keys in the slot")
-        .docs(
-            Group::Cluster,
+        .about(
             "3.0.0",
             "slot",
             "Returns how many keys this node holds in a slot",
@@ -74,8 +57,7 @@ const CLUSTER: &[Spec] = &[
         .flags(Flags::STALE.with(Flags::LOCAL).with(COSTLY))
         .check(|args| slot_and_count(args).map(drop))
         .complexity("O(N) with a count of N")
-        .docs(
-            Group::Cluster,
+        .about(
             "3.0.0",
             "slot count",
             "Returns some keys that this node holds in a slot",
@@ -83,8 +65,7 @@ const CLUSTER: &[Spec] = &[
     Spec::session("cluster|links", 2, |_| Ok(Effect::Cluster(Cluster::Links)))
         .flags(ALWAYS)
         .complexity("O(N) with N members")
-        .docs(
-            Group::Cluster,
+        .about(
             "7.0.0",
             "",
             "Returns this node's connections to the other members",
@@ -92,25 +73,14 @@ const CLUSTER: &[Spec] = &[
     Spec::session("cluster|replicas", 3, cluster_replicas)
         .flags(ADMIN)
         .complexity("O(N) with N members")
-        .docs(
-            Group::Cluster,
-            "5.0.0",
-            "node-id",
-            "Lists the replicas of the leader",
-        ),
+        .about("5.0.0", "node-id", "Lists the replicas of the leader"),
     Spec::session("cluster|slaves", 3, cluster_replicas)
         .flags(ADMIN)
         .complexity("O(N) with N members")
-        .docs(
-            Group::Cluster,
-            "3.0.0",
-            "node-id",
-            "Alias of CLUSTER REPLICAS",
-        ),
+        .about("3.0.0", "node-id", "Alias of CLUSTER REPLICAS"),
     Spec::session("cluster|failover", -2, cluster_failover)
         .flags(ADMIN.with(Flags::NEEDS_QUORUM))
-        .docs(
-            Group::Cluster,
+        .about(
             "3.0.0",
             "[FORCE | TAKEOVER]",
             "Transfers leadership to this node",
@@ -127,8 +97,8 @@ const CLUSTER: &[Spec] = &[
     shard::refused("cluster|replicate", "3.0.0"),
     shard::refused("cluster|reset", "3.0.0"),
     shard::refused("cluster|set-config-epoch", "3.0.0"),
-    container::help("cluster|help", Group::Cluster, "5.0.0"),
-];
+    container::help("cluster|help", "5.0.0"),
+]);
 
 fn cluster_shards(_: &[&[u8]]) -> Answer {
     Ok(Effect::Cluster(Cluster::Shards))

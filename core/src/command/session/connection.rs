@@ -21,25 +21,19 @@ const HANDSHAKE: Flags = ALWAYS
     .with(Flags::NO_AUTH)
     .with(Flags::ALLOW_BUSY);
 
-pub(crate) const ROWS: &[Spec] = &[
+pub(crate) const ROWS: &[Spec] = &Group::Connection.rows([
     Spec::session("ping", -1, ping)
         .flags(Flags::SENTINEL)
         .role(Role::Ping)
         .flags(FAST.with(Flags::WHILE_SUBSCRIBED))
-        .docs(
-            Group::Connection,
-            "1.0.0",
-            "[message]",
-            "Returns PONG, or the message",
-        ),
+        .about("1.0.0", "[message]", "Returns PONG, or the message"),
     Spec::session("echo", 2, |args| ok(Reply::Bulk(owned(args[1]))))
         .flags(ALWAYS.with(FAST))
-        .docs(Group::Connection, "1.0.0", "message", "Returns the message"),
+        .about("1.0.0", "message", "Returns the message"),
     Spec::session("hello", -1, hello)
         .flags(Flags::SENTINEL)
         .flags(HANDSHAKE.with(Flags::CREDENTIALS))
-        .docs(
-            Group::Connection,
+        .about(
             "6.0.0",
             "[protover [AUTH username password] [SETNAME clientname]]",
             "Negotiates the protocol, and optionally authenticates and names the connection",
@@ -47,8 +41,7 @@ pub(crate) const ROWS: &[Spec] = &[
     Spec::session("auth", -2, auth)
         .flags(Flags::SENTINEL)
         .flags(HANDSHAKE.with(Flags::CREDENTIALS))
-        .docs(
-            Group::Connection,
+        .about(
             "1.0.0",
             "[username] password",
             "Authenticates the connection",
@@ -57,17 +50,12 @@ pub(crate) const ROWS: &[Spec] = &[
         .flags(Flags::SENTINEL)
         .flags(Flags::IMMEDIATE.with(Flags::WHILE_SUBSCRIBED))
         .flags(HANDSHAKE)
-        .docs(Group::Connection, "1.0.0", "", "Closes the connection"),
+        .about("1.0.0", "", "Closes the connection"),
     Spec::session("reset", 1, |_| Ok(Effect::Reset))
         .flags(Flags::SENTINEL)
         .flags(Flags::IMMEDIATE.with(Flags::WHILE_SUBSCRIBED))
         .flags(HANDSHAKE)
-        .docs(
-            Group::Connection,
-            "6.2.0",
-            "",
-            "Resets the connection to its initial state",
-        ),
+        .about("6.2.0", "", "Resets the connection to its initial state"),
     Spec::session("select", 2, select)
         .action(|args| {
             database::parse(args.get(1)?)
@@ -79,16 +67,10 @@ pub(crate) const ROWS: &[Spec] = &[
         .level_by(database::select_level)
         .role(Role::Select)
         .flags(ALWAYS.with(FAST))
-        .docs(
-            Group::Connection,
-            "1.0.0",
-            "index",
-            "Selects one of the sixteen databases",
-        ),
+        .about("1.0.0", "index", "Selects one of the sixteen databases"),
     Spec::session("wait", 3, wait)
         .flags(Flags::NOSCRIPT_IN_7_0)
-        .docs(
-            Group::Connection,
+        .about(
             "3.0.0",
             "numreplicas timeout",
             "Waits until other members hold the last write, and returns how many do",
@@ -96,32 +78,25 @@ pub(crate) const ROWS: &[Spec] = &[
     Spec::session("waitaof", 4, waitaof)
         .action(waitaof_action)
         .flags(Flags::NOSCRIPT_IN_7_0)
-        .docs(
-            Group::Connection,
+        .about(
             "7.2.0",
             "numlocal numreplicas timeout",
             "As WAIT, since members sync what they hold; returns 1 for the leader, then the count",
         ),
     Spec::session("readonly", 1, |_| Ok(Effect::ReadOnly))
         .flags(ALWAYS.with(FAST).with(Flags::CLUSTER_ONLY))
-        .docs(
-            Group::Connection,
+        .about(
             "3.0.0",
             "",
             "Serves this connection's reads from local state, which may be stale",
         ),
     Spec::session("readwrite", 1, |_| Ok(Effect::ReadWrite))
         .flags(ALWAYS.with(FAST).with(Flags::CLUSTER_ONLY))
-        .docs(Group::Connection, "3.0.0", "", "Ends READONLY"),
+        .about("3.0.0", "", "Ends READONLY"),
     Spec::session("asking", 1, |_| Ok(Effect::Asking))
         .flags(FAST.with(Flags::CLUSTER_ONLY))
-        .docs(
-            Group::Connection,
-            "3.0.0",
-            "",
-            "Marks the connection as a cluster client",
-        ),
-];
+        .about("3.0.0", "", "Marks the connection as a cluster client"),
+]);
 
 fn ping(args: &[&[u8]]) -> Answer {
     match args {

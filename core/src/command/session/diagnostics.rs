@@ -17,111 +17,92 @@ use crate::resp::Reply;
 /// An administrative read of this node's local state.
 const DEBUG_READ: Flags = ADMIN.with(Flags::LOCAL).with(COSTLY).with(Flags::DEBUG);
 
-pub(crate) const ROWS: &[Spec] = &[
-    container::row("memory", MEMORY).docs(Group::Server, "4.0.0", "", "Memory diagnostics"),
+pub(crate) const ROWS: &[Spec] = &Group::Server.rows([
+    container::row("memory", MEMORY).about("4.0.0", "", "Memory diagnostics"),
     container::row("slowlog", SLOWLOG)
         .flags(ADMIN.with(Flags::NODE_LOCAL))
-        .docs(Group::Server, "2.2.12", "", "Slow log commands"),
+        .about("2.2.12", "", "Slow log commands"),
     container::row("latency", LATENCY)
         .flags(ADMIN.with(Flags::NODE_LOCAL))
-        .docs(Group::Server, "2.8.13", "", "Latency diagnostics"),
+        .about("2.8.13", "", "Latency diagnostics"),
     Spec::session("monitor", 1, |_| Ok(Effect::Monitor))
         .flags(ADMIN.with(Flags::NODE_LOCAL))
-        .docs(
-            Group::Server,
-            "1.0.0",
-            "",
-            "Streams every command that this node receives",
-        ),
+        .about("1.0.0", "", "Streams every command that this node receives"),
     container::row("debug", DEBUG)
         .flags(ADMIN.with(Flags::DEBUG).with(Flags::NODE_LOCAL))
-        .docs(Group::Server, "1.0.0", "", "Commands for tests"),
-];
+        .about("1.0.0", "", "Commands for tests"),
+]);
 
-const MEMORY: &[Spec] = &[
+const MEMORY: &[Spec] = &Group::Server.rows([
     Spec::read("memory|usage", -3, memory_usage)
         .access(KeyFlags::INSPECT)
         .keys(2, 2, 1)
         .check(check_memory_usage)
-        .docs(
-            Group::Server,
+        .about(
             "4.0.0",
             "key [SAMPLES count]",
             "Returns how many bytes a key and its value take in the store",
         ),
-    Spec::node("memory|stats", 2, |_| Some(Ok(Action::MemoryStats))).docs(
-        Group::Server,
+    Spec::node("memory|stats", 2, |_| Some(Ok(Action::MemoryStats))).about(
         "4.0.0",
         "",
         "Returns the memory use of this node",
     ),
-    Spec::session("memory|doctor", 2, memory_doctor).docs(
-        Group::Server,
+    Spec::session("memory|doctor", 2, memory_doctor).about(
         "4.0.0",
         "",
         "Names the commands that show memory use",
     ),
-    Spec::session("memory|malloc-stats", 2, memory_malloc_stats).docs(
-        Group::Server,
+    Spec::session("memory|malloc-stats", 2, memory_malloc_stats).about(
         "4.0.0",
         "",
         "Replies that the allocator has no statistics, as Redis does without jemalloc",
     ),
-    Spec::session("memory|purge", 2, |_| ok(Reply::Ok)).docs(
-        Group::Server,
+    Spec::session("memory|purge", 2, |_| ok(Reply::Ok)).about(
         "4.0.0",
         "",
         "Does nothing: free memory is released automatically",
     ),
-    container::help("memory|help", Group::Server, "4.0.0"),
-];
+    container::help("memory|help", "4.0.0"),
+]);
 
-const SLOWLOG: &[Spec] = &[
+const SLOWLOG: &[Spec] = &Group::Server.rows([
     Spec::session("slowlog|get", -2, slowlog_get)
         .flags(ADMIN)
         .complexity("O(N) with N entries")
-        .docs(
-            Group::Server,
+        .about(
             "2.2.12",
             "[count]",
             "Returns the latest slow log entries, 10 by default",
         ),
     Spec::session("slowlog|len", 2, |_| Ok(Effect::SlowLog(SlowLog::Len)))
         .flags(ADMIN)
-        .docs(
-            Group::Server,
-            "2.2.12",
-            "",
-            "Returns the length of the slow log",
-        ),
+        .about("2.2.12", "", "Returns the length of the slow log"),
     Spec::session("slowlog|reset", 2, |_| Ok(Effect::SlowLog(SlowLog::Reset)))
         .flags(ADMIN)
         .complexity("O(N) with N entries")
-        .docs(Group::Server, "2.2.12", "", "Clears the slow log"),
-    container::help("slowlog|help", Group::Server, "6.2.0"),
-];
+        .about("2.2.12", "", "Clears the slow log"),
+    container::help("slowlog|help", "6.2.0"),
+]);
 
-const LATENCY: &[Spec] = &[
+const LATENCY: &[Spec] = &Group::Server.rows([
     Spec::session("latency|latest", 2, latency_latest)
         .flags(ADMIN)
-        .docs(
-            Group::Server,
+        .about(
             "2.8.13",
             "",
             "Returns the latest and the longest spike of each event",
         ),
     Spec::session("latency|history", 3, latency_history)
         .flags(ADMIN)
-        .docs(
-            Group::Server,
+        .about(
             "2.8.13",
             "event",
             "Returns the spikes of an event, each with its time",
         ),
     Spec::session("latency|reset", -2, latency_reset)
         .flags(ADMIN)
-        .docs(
-            Group::Server,
+        .about(
             "2.8.13",
             "[event [event ...]]",
             "Clears the spikes of the given events, or of all",
@@ -129,29 +110,26 @@ const LATENCY: &[Spec] = &[
     Spec::session("latency|histogram", -2, latency_histogram)
         .flags(ADMIN)
         .complexity("O(N) with N commands")
-        .docs(
-            Group::Server,
+        .about(
             "7.0.0",
             "[command [command ...]]",
             "Returns the cumulative latency histogram of each command",
         ),
     Spec::session("latency|doctor", 2, latency_doctor)
         .flags(ADMIN)
-        .docs(
-            Group::Server,
+        .about(
             "2.8.13",
             "",
             "Names the commands that help to diagnose latency",
         ),
-    container::help("latency|help", Group::Server, "2.8.13"),
-];
+    container::help("latency|help", "2.8.13"),
+]);
 
-const DEBUG: &[Spec] = &[
+const DEBUG: &[Spec] = &Group::Server.rows([
     Spec::read("debug|digest", 2, debug_digest)
         .flags(DEBUG_READ)
         .complexity("O(N) with N bytes in the store")
-        .docs(
-            Group::Server,
+        .about(
             "1.0.0",
             "",
             "Returns an engine-independent digest of this node's applied state",
@@ -160,22 +138,20 @@ const DEBUG: &[Spec] = &[
         .flags(DEBUG_READ)
         .level(DOCUMENTS_LEVEL)
         .complexity("O(N) with N bytes in the database")
-        .docs(
-            Group::Server,
+        .about(
             "kvd 0.4.0",
             "name",
             "Compares a search index with its documents on this node",
         ),
     Spec::session("debug|sleep", 3, debug_sleep)
         .flags(ADMIN.with(Flags::DEBUG))
-        .docs(
-            Group::Server,
+        .about(
             "1.0.0",
             "seconds",
             "Blocks this connection for the given time",
         ),
-    container::help("debug|help", Group::Server, "1.0.0").flags(Flags::DEBUG),
-];
+    container::help("debug|help", "1.0.0").flags(Flags::DEBUG),
+]);
 
 /// The overhead of a record: its header, the key's slot and a possible expiry index entry.
 const RECORD_BYTES: usize = 32;

@@ -7,55 +7,47 @@ use crate::command::table::flag_sets::{ADMIN, NOSCRIPT};
 use crate::command::{Flags, Group, Spec};
 use crate::resp::Reply;
 
-pub(crate) const ROWS: &[Spec] = &[
+pub(crate) const ROWS: &[Spec] = &Group::Cluster.rows([
     Spec::session("join", -3, join)
         .flags(Flags::ADMIN.with(NOSCRIPT).with(Flags::NO_MULTI))
-        .docs(
-            Group::Cluster,
+        .about(
             "kvd 0.1.0",
             "name host:port [NONVOTER]",
             "Adds a member by its Raft address; a NONVOTER holds the data but does not vote",
         ),
     Spec::session("leave", 2, leave)
         .flags(Flags::ADMIN.with(NOSCRIPT).with(Flags::NO_MULTI))
-        .docs(
-            Group::Cluster,
-            "kvd 0.1.0",
-            "name",
-            "Removes a member from the cluster",
-        ),
+        .about("kvd 0.1.0", "name", "Removes a member from the cluster"),
     Spec::session("raft.cluster", -2, raft_cluster)
         .flags(ADMIN.with(Flags::NODE_LOCAL))
-        .docs(
-            Group::Cluster,
+        .about(
             "kvd 0.1.0",
             "INIT | JOIN host:port [host:port ...]",
             "Bootstraps or joins a cluster from a node that has none, as in RedisRaft",
         ),
-    Spec::session("raft.node", -2, raft_node).flags(ADMIN).docs(
-        Group::Cluster,
-        "kvd 0.1.0",
-        "ADD id host:port | REMOVE id",
-        "Adds or removes a member by id, as in RedisRaft",
-    ),
+    Spec::session("raft.node", -2, raft_node)
+        .flags(ADMIN)
+        .about(
+            "kvd 0.1.0",
+            "ADD id host:port | REMOVE id",
+            "Adds or removes a member by id, as in RedisRaft",
+        ),
     Spec::session("raft.compare", 1, |_| Ok(Effect::Compare))
         .flags(Flags::ADMIN.with(NOSCRIPT).with(Flags::NO_MULTI))
         .complexity("O(N) with N keys, on each member, in the background")
-        .docs(
-            Group::Cluster,
+        .about(
             "kvd 0.1.0",
             "",
             "Compares the digests of all members at one log index",
         ),
     Spec::session("raft.transfer_leader", -1, raft_transfer_leader)
         .flags(ADMIN)
-        .docs(
-            Group::Cluster,
+        .about(
             "kvd 0.1.0",
             "[name]",
             "Transfers leadership to a member, by name or id, or to the best candidate",
         ),
-];
+]);
 
 fn join(args: &[&[u8]]) -> Answer {
     let voter = match args[3..] {

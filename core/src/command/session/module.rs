@@ -13,12 +13,11 @@ use crate::resp::Reply;
 pub(crate) const ROWS: &[Spec] =
     &[container::row("module", MODULE).docs(Group::Server, "4.0.0", "", "Commands about modules")];
 
-const MODULE: &[Spec] = &[
+const MODULE: &[Spec] = &Group::Server.rows([
     Spec::session("module|list", 2, |_| ok(Reply::Array(Vec::new())))
         .action(|_| Some(Ok(Action::Modules)))
         .flags(Flags::ADMIN.with(NOSCRIPT).with(Flags::NODE_LOCAL))
-        .docs(
-            Group::Server,
+        .about(
             "4.0.0",
             "",
             "Names the modules of Redis whose commands are built in",
@@ -26,8 +25,8 @@ const MODULE: &[Spec] = &[
     refused("module|load", -3, "4.0.0", "path [arg [arg ...]]"),
     refused("module|loadex", -3, "7.0.0", "path [arg [arg ...]]"),
     refused("module|unload", 3, "4.0.0", "name"),
-    container::help("module|help", Group::Server, "5.0.0"),
-];
+    container::help("module|help", "5.0.0"),
+]);
 
 /// The name and version that clients see of a module, and the family of its commands.
 const BUILT_IN: [(&str, i64, Family); 2] = [

@@ -17,14 +17,13 @@ const TOPICS: Flags = ALWAYS.with(Flags::PUBSUB);
 
 const SUBSCRIPTION: Flags = ALWAYS.with(NOSCRIPT).with(Flags::PUBSUB);
 
-pub(crate) const ROWS: &[Spec] = &[
+pub(crate) const ROWS: &[Spec] = &Group::PubSub.rows([
     Spec::session("subscribe", -2, |args| subscribe_to(Family::Channel, args))
         .flags(Flags::SENTINEL)
         .channels(Channels::All)
         .flags(SUBSCRIPTION.with(Flags::WHILE_SUBSCRIBED))
         .complexity("O(N) with N channels")
-        .docs(
-            Group::PubSub,
+        .about(
             "2.0.0",
             "channel [channel ...]",
             "Subscribes to channels, for messages published on any node",
@@ -33,8 +32,7 @@ pub(crate) const ROWS: &[Spec] = &[
         .flags(Flags::SENTINEL)
         .flags(SUBSCRIPTION.with(Flags::WHILE_SUBSCRIBED))
         .complexity("O(N) with N channels")
-        .docs(
-            Group::PubSub,
+        .about(
             "2.0.0",
             "[channel [channel ...]]",
             "Unsubscribes from the given channels, or from all",
@@ -44,8 +42,7 @@ pub(crate) const ROWS: &[Spec] = &[
         .channels(Channels::Patterns)
         .flags(SUBSCRIPTION.with(Flags::WHILE_SUBSCRIBED))
         .complexity("O(N) with N patterns")
-        .docs(
-            Group::PubSub,
+        .about(
             "2.0.0",
             "pattern [pattern ...]",
             "Subscribes to channel patterns",
@@ -54,8 +51,7 @@ pub(crate) const ROWS: &[Spec] = &[
         .flags(Flags::SENTINEL)
         .flags(SUBSCRIPTION.with(Flags::WHILE_SUBSCRIBED))
         .complexity("O(N) with N patterns")
-        .docs(
-            Group::PubSub,
+        .about(
             "2.0.0",
             "[pattern [pattern ...]]",
             "Unsubscribes from the given patterns, or from all",
@@ -65,8 +61,7 @@ pub(crate) const ROWS: &[Spec] = &[
         .routed(1)
         .flags(SUBSCRIPTION.with(Flags::WHILE_SUBSCRIBED))
         .complexity("O(N) with N channels")
-        .docs(
-            Group::PubSub,
+        .about(
             "7.0.0",
             "shardchannel [shardchannel ...]",
             "Subscribes to shard channels",
@@ -76,8 +71,7 @@ pub(crate) const ROWS: &[Spec] = &[
         .routed(1)
         .flags(SUBSCRIPTION.with(Flags::WHILE_SUBSCRIBED))
         .complexity("O(N) with N channels")
-        .docs(
-            Group::PubSub,
+        .about(
             "7.0.0",
             "[shardchannel [shardchannel ...]]",
             "Unsubscribes from the given shard channels, or from all",
@@ -86,8 +80,7 @@ pub(crate) const ROWS: &[Spec] = &[
         .channels(Channels::First)
         .flags(TOPICS.with(FAST).with(Flags::MAY_REPLICATE))
         .complexity("O(N+M) with N subscribers and M patterns")
-        .docs(
-            Group::PubSub,
+        .about(
             "2.0.0",
             "channel message",
             "Publishes a message on all nodes and returns the number of local receivers",
@@ -97,26 +90,19 @@ pub(crate) const ROWS: &[Spec] = &[
         .routed(1)
         .flags(TOPICS.with(FAST).with(Flags::MAY_REPLICATE))
         .complexity("O(N) with N subscribers")
-        .docs(
-            Group::PubSub,
+        .about(
             "7.0.0",
             "shardchannel message",
             "Publishes to a shard channel and returns the number of local receivers",
         ),
-    container::row("pubsub", PUBSUB).docs(
-        Group::PubSub,
-        "2.8.0",
-        "",
-        "Commands that inspect subscriptions",
-    ),
-];
+    container::row("pubsub", PUBSUB).about("2.8.0", "", "Commands that inspect subscriptions"),
+]);
 
-const PUBSUB: &[Spec] = &[
+const PUBSUB: &[Spec] = &Group::PubSub.rows([
     Spec::session("pubsub|channels", -2, channels)
         .flags(TOPICS)
         .complexity("O(N) with N channels")
-        .docs(
-            Group::PubSub,
+        .about(
             "2.8.0",
             "[pattern]",
             "Lists the channels that have subscribers on this node",
@@ -124,16 +110,14 @@ const PUBSUB: &[Spec] = &[
     Spec::session("pubsub|numsub", -2, numsub)
         .flags(TOPICS)
         .complexity("O(N) with N channels asked for")
-        .docs(
-            Group::PubSub,
+        .about(
             "2.8.0",
             "[channel [channel ...]]",
             "Counts this node's subscribers per channel, excluding patterns",
         ),
     Spec::session("pubsub|numpat", 2, |_| Ok(Effect::Topics(Topics::Patterns)))
         .flags(TOPICS)
-        .docs(
-            Group::PubSub,
+        .about(
             "2.8.0",
             "",
             "Counts the patterns subscribed to on this node",
@@ -141,8 +125,7 @@ const PUBSUB: &[Spec] = &[
     Spec::session("pubsub|shardchannels", -2, shardchannels)
         .flags(TOPICS)
         .complexity("O(N) with N channels")
-        .docs(
-            Group::PubSub,
+        .about(
             "7.0.0",
             "[pattern]",
             "Lists the shard channels that have subscribers on this node",
@@ -150,14 +133,13 @@ const PUBSUB: &[Spec] = &[
     Spec::session("pubsub|shardnumsub", -2, shardnumsub)
         .flags(TOPICS)
         .complexity("O(N) with N channels asked for")
-        .docs(
-            Group::PubSub,
+        .about(
             "7.0.0",
             "[shardchannel [shardchannel ...]]",
             "Counts this node's subscribers per shard channel",
         ),
-    container::help("pubsub|help", Group::PubSub, "6.2.0"),
-];
+    container::help("pubsub|help", "6.2.0"),
+]);
 
 /// Longest name of a channel, in bytes.
 const CHANNEL_BYTES_MAX: usize = 64 << 10;

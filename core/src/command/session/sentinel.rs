@@ -21,7 +21,7 @@ pub(crate) const ROWS: &[Spec] = &[container::row("sentinel", SUBCOMMANDS)
         "Commands that present the cluster to Sentinel clients",
     )];
 
-const SUBCOMMANDS: &[Spec] = &[
+const SUBCOMMANDS: &[Spec] = &Group::Cluster.rows([
     query(
         "sentinel|get-master-addr-by-name",
         3,
@@ -74,14 +74,13 @@ const SUBCOMMANDS: &[Spec] = &[
         ask(Subcommand::Failover, args)
     })
     .flags(ADMIN.with(Flags::NO_MULTI).with(Flags::NEEDS_QUORUM))
-    .docs(
-        Group::Cluster,
+    .about(
         SINCE,
         "master-name",
         "Transfers leadership to another voter",
     ),
-    container::help("sentinel|help", Group::Cluster, "6.2.0"),
-];
+    container::help("sentinel|help", "6.2.0"),
+]);
 
 /// Unlike in Redis, queries are not admin commands: applications send them as their own user.
 const fn query(name: &'static str, arity: i32, action: ActionFn, summary: &'static str) -> Spec {

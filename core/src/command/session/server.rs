@@ -10,31 +10,24 @@ use crate::command::{Action, Flags, Group, Spec};
 use crate::level::Redis;
 use crate::resp::Reply;
 
-pub(crate) const ROWS: &[Spec] = &[
+pub(crate) const ROWS: &[Spec] = &Group::Server.rows([
     Spec::session("info", -1, info)
         .flags(Flags::SENTINEL)
         .flags(ALWAYS.with(Flags::DANGEROUS))
-        .docs(
-            Group::Server,
+        .about(
             "1.0.0",
             "[section [section ...]]",
             "Returns the state of the server as text",
         ),
     container::row("config", CONFIG)
         .flags(Flags::NODE_LOCAL)
-        .docs(Group::Server, "2.0.0", "", "Commands about settings"),
+        .about("2.0.0", "", "Commands about settings"),
     Spec::session("time", 1, |_| Ok(Effect::Time))
         .flags(ALWAYS.with(FAST))
-        .docs(
-            Group::Server,
-            "2.6.0",
-            "",
-            "Returns the time in seconds and microseconds",
-        ),
+        .about("2.6.0", "", "Returns the time in seconds and microseconds"),
     Spec::node("bgsave", -1, |args| Some(bgsave(args)))
         .flags(Flags::ADMIN.with(NOSCRIPT).with(Flags::NO_ASYNC_LOADING))
-        .docs(
-            Group::Server,
+        .about(
             "1.0.0",
             "[SCHEDULE]",
             "Starts a backup to this node's backup directory",
@@ -42,8 +35,7 @@ pub(crate) const ROWS: &[Spec] = &[
     Spec::session("lastsave", 1, |_| Ok(Effect::LastSave))
         .categories(Categories::ADMIN, Categories::NONE)
         .flags(ALWAYS.with(FAST))
-        .docs(
-            Group::Server,
+        .about(
             "1.0.0",
             "",
             "Returns the time of this node's last backup, or of its start if it has none",
@@ -52,8 +44,7 @@ pub(crate) const ROWS: &[Spec] = &[
         .action(lolwut_action)
         .categories(Categories::READ, Categories::NONE)
         .flags(FAST)
-        .docs(
-            Group::Server,
+        .about(
             "5.0.0",
             "[VERSION version]",
             "Draws a picture and shows the version",
@@ -62,12 +53,7 @@ pub(crate) const ROWS: &[Spec] = &[
         .flags(Flags::SENTINEL)
         .categories(Categories::ADMIN, Categories::NONE)
         .flags(ALWAYS.with(NOSCRIPT).with(FAST).with(Flags::DANGEROUS))
-        .docs(
-            Group::Server,
-            "2.8.12",
-            "",
-            "Returns this node's replication role",
-        ),
+        .about("2.8.12", "", "Returns this node's replication role"),
     Spec::session("shutdown", -1, shutdown)
         .flags(
             ADMIN
@@ -75,28 +61,25 @@ pub(crate) const ROWS: &[Spec] = &[
                 .with(Flags::ALLOW_BUSY)
                 .with(Flags::NODE_LOCAL),
         )
-        .docs(
-            Group::Server,
+        .about(
             "1.0.0",
             "[NOSAVE | SAVE] [NOW] [FORCE] [ABORT]",
             "Stops this node",
         ),
     container::row("backup", BACKUP)
         .flags(ADMIN.with(Flags::NO_MULTI))
-        .docs(
-            Group::Server,
+        .about(
             "kvd 0.1.0",
             "",
             "Online backup commands, used by `kvd snapshot save`",
         ),
-];
+]);
 
-const CONFIG: &[Spec] = &[
+const CONFIG: &[Spec] = &Group::Server.rows([
     Spec::session("config|get", -3, config_get)
         .flags(ADMIN)
         .complexity("O(N) with N settings")
-        .docs(
-            Group::Server,
+        .about(
             "2.0.0",
             "pattern [pattern ...]",
             "Returns the settings whose names match",
@@ -104,59 +87,49 @@ const CONFIG: &[Spec] = &[
     Spec::session("config|set", -4, config_set)
         .flags(ADMIN)
         .complexity("O(N) with N settings")
-        .docs(
-            Group::Server,
+        .about(
             "2.0.0",
             "setting value [setting value ...]",
             "Changes settings of this node, all or none",
         ),
     Spec::session("config|resetstat", 2, config_resetstat)
         .flags(ADMIN)
-        .docs(
-            Group::Server,
-            "2.0.0",
-            "",
-            "Sets the counters of INFO to zero",
-        ),
+        .about("2.0.0", "", "Sets the counters of INFO to zero"),
     Spec::session("config|rewrite", 2, |_| Ok(Effect::Config(Config::Rewrite)))
         .flags(ADMIN)
-        .docs(
-            Group::Server,
+        .about(
             "2.8.0",
             "",
             "Refused: kvd never writes its configuration file",
         ),
-    container::help("config|help", Group::Server, "5.0.0"),
-];
+    container::help("config|help", "5.0.0"),
+]);
 
-const BACKUP: &[Spec] = &[
+const BACKUP: &[Spec] = &Group::Server.rows([
     Spec::session("backup|open", 2, |_| Ok(Effect::Backup(Backup::Open)))
         .flags(ADMIN.with(Flags::NO_MULTI))
         .complexity("O(N) with N keys")
-        .docs(
-            Group::Server,
+        .about(
             "kvd 0.1.0",
             "",
             "Takes a snapshot of all acknowledged writes; returns its log index and size",
         ),
     Spec::session("backup|read", 3, backup_read)
         .flags(ADMIN.with(Flags::NO_MULTI))
-        .docs(
-            Group::Server,
+        .about(
             "kvd 0.1.0",
             "offset",
             "Returns up to 1 MiB of this connection's snapshot",
         ),
     Spec::session("backup|close", 2, |_| Ok(Effect::Backup(Backup::Close)))
         .flags(ADMIN.with(Flags::NO_MULTI))
-        .docs(
-            Group::Server,
+        .about(
             "kvd 0.1.0",
             "",
             "Deletes this connection's snapshot, as disconnecting does",
         ),
-    container::help("backup|help", Group::Server, "kvd 0.1.0"),
-];
+    container::help("backup|help", "kvd 0.1.0"),
+]);
 
 fn info(args: &[&[u8]]) -> Answer {
     Ok(Effect::Info {

@@ -28,7 +28,7 @@ pub(crate) const ROWS: &[Spec] = &[container::row("shard", SUBCOMMANDS).docs(
     "The commands that kvd shard sends",
 )];
 
-const SUBCOMMANDS: &[Spec] = &[
+const SUBCOMMANDS: &[Spec] = &Group::Cluster.rows([
     row(
         ("shard|add", -3, |args| parsed(add(args))),
         "raft-address [NAME name] [CHECK]",
@@ -58,9 +58,7 @@ const SUBCOMMANDS: &[Spec] = &[
     Spec::node("shard|pause", 4, |args| parsed(lease(args, Request::Pause)))
         .flags(CHANGE)
         .level(HISTORY_LEVEL)
-        .docs(
-            Group::Cluster,
-            "kvd 0.4.0",
+        .about("kvd 0.4.0",
             "token milliseconds",
             "Waits for this shard's move, and begins no other for a while; 0 ends the pause",
         ),
@@ -86,14 +84,14 @@ const SUBCOMMANDS: &[Spec] = &[
     Spec::node("shard|status", 2, |_| parsed(Ok(Request::Status)))
         .flags(ALWAYS.with(NOSCRIPT).with(Flags::DANGEROUS))
         .complexity("O(N) with N shards")
-        .docs(Group::Cluster, SINCE, "", "Describes every shard, as JSON"),
+        .about(SINCE, "", "Describes every shard, as JSON"),
     row(
         ("shard|sync", 2, |_| parsed(Ok(Request::Sync))),
         "",
         "Exchanges maps with the other shards now",
     ),
-    help("shard|help", Group::Cluster, SINCE),
-];
+    help("shard|help", SINCE),
+]);
 
 const CHANGE: Flags = (Flags::ADMIN.with(NOSCRIPT))
     .with(Flags::NO_MULTI)

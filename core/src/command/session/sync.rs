@@ -10,7 +10,7 @@ use crate::command::table::flag_sets::{ADMIN, NOSCRIPT};
 use crate::command::{Action, Effect, Flags, Group, Spec};
 use crate::resp::Reply;
 
-pub(crate) const ROWS: &[Spec] = &[
+pub(crate) const ROWS: &[Spec] = &Group::Server.rows([
     Spec::session("sync", 1, sync).action(|_| Some(Ok(Action::Sync)))
         .flags(
             Flags::ADMIN
@@ -19,21 +19,17 @@ pub(crate) const ROWS: &[Spec] = &[
                 .with(Flags::NO_MULTI),
         )
         .complexity("O(N) with N bytes of data")
-        .docs(
-            Group::Server,
-            "1.0.0",
+        .about("1.0.0",
             "",
             "After REPLCONF RDB-ONLY 1, sends an RDB file and closes the connection; otherwise refused",
         ),
     Spec::session("replconf", -1, replconf).action(|args| Some(options(args).map(Action::ConfigureSync)))
         .flags(ADMIN.with(Flags::ALLOW_BUSY))
-        .docs(
-            Group::Server,
-            "3.0.0",
+        .about("3.0.0",
             "[CAPA capability] [RDB-ONLY flag] [RDB-FILTER-ONLY filters] [RDB-SHORT-BACKLEN flag]",
             "Configures the RDB file that SYNC sends; a replica's options are refused",
         ),
-];
+]);
 
 /// One option of REPLCONF.
 #[derive(Debug, Clone, Copy)]

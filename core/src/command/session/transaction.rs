@@ -9,10 +9,10 @@ use crate::command::{Flags, Group, Role, Spec};
 
 const TRANSACTION: Flags = ALWAYS.with(NOSCRIPT).with(Flags::ALLOW_BUSY);
 
-pub(crate) const ROWS: &[Spec] = &[
+pub(crate) const ROWS: &[Spec] = &Group::Transactions.rows([
     Spec::session("multi", 1, |_| Ok(Effect::Multi))
         .flags(TRANSACTION.with(FAST).with(Flags::IMMEDIATE))
-        .docs(Group::Transactions, "1.2.0", "", "Starts a transaction"),
+        .about("1.2.0", "", "Starts a transaction"),
     Spec::session("exec", 1, |_| Ok(Effect::Exec))
         .role(Role::Exec)
         .flags(
@@ -22,36 +22,25 @@ pub(crate) const ROWS: &[Spec] = &[
                 .with(Flags::IMMEDIATE),
         )
         .complexity("Depends on the queued commands")
-        .docs(
-            Group::Transactions,
-            "1.2.0",
-            "",
-            "Executes the queued commands atomically",
-        ),
+        .about("1.2.0", "", "Executes the queued commands atomically"),
     Spec::session("discard", 1, |_| Ok(Effect::Discard))
         .flags(TRANSACTION.with(FAST).with(Flags::IMMEDIATE))
-        .docs(
-            Group::Transactions,
-            "2.0.0",
-            "",
-            "Discards the queued commands",
-        ),
+        .about("2.0.0", "", "Discards the queued commands"),
     Spec::session("watch", -2, watch)
         .role(Role::Watch)
         .access(KeyFlags::INSPECT)
         .keys(1, -1, 1)
         .flags(TRANSACTION.with(FAST).with(Flags::IMMEDIATE))
         .complexity("O(N) with N keys")
-        .docs(
-            Group::Transactions,
+        .about(
             "2.2.0",
             "key [key ...]",
             "Aborts the next EXEC if one of these keys changes",
         ),
     Spec::session("unwatch", 1, |_| Ok(Effect::Unwatch))
         .flags(TRANSACTION.with(FAST))
-        .docs(Group::Transactions, "2.2.0", "", "Stops watching all keys"),
-];
+        .about("2.2.0", "", "Stops watching all keys"),
+]);
 
 fn watch(args: &[&[u8]]) -> Answer {
     Ok(Effect::Watch {

@@ -95,7 +95,30 @@ pub(crate) const FAMILIES: &[(Family, &str, &str)] = &[
     (Family::Released(Group::Cluster), "cluster", "Cluster"),
 ];
 
+impl Group {
+    /// See [`Family::rows`].
+    pub(crate) const fn rows<const N: usize>(self, rows: [Spec; N]) -> [Spec; N] {
+        Family::Released(self).rows(rows)
+    }
+}
+
 impl Family {
+    /// Puts rows into this family. One that is not a [`Group`] needs at least [`DATA_TYPES_LEVEL`].
+    pub(crate) const fn rows<const N: usize>(self, mut rows: [Spec; N]) -> [Spec; N] {
+        let mut rest = rows.as_mut_slice();
+        while let [row, tail @ ..] = rest {
+            row.flags.traits.family = Some(self);
+            row.group = Group::Generic;
+            if let Family::Released(group) = self {
+                row.group = group;
+            } else if row.feature_level() < DATA_TYPES_LEVEL {
+                *row = row.level(DATA_TYPES_LEVEL);
+            }
+            rest = tail;
+        }
+        rows
+    }
+
     /// The name that COMMAND DOCS shows.
     pub(crate) fn name(self) -> &'static str {
         FAMILIES[self.position()].1
@@ -248,23 +271,14 @@ impl Spec {
         self.flags.traits.level
     }
 
-    /// Like [`Self::docs`], for any family. The row needs at least [`DATA_TYPES_LEVEL`].
+    /// Like [`Self::docs`], for a row whose list names the family; see [`Family::rows`].
     pub(crate) const fn about(
-        mut self,
-        family: Family,
+        self,
         since: &'static str,
         syntax: &'static str,
         summary: &'static str,
     ) -> Spec {
-        self.flags.traits.family = Some(family);
-        if self.feature_level() < DATA_TYPES_LEVEL {
-            self = self.level(DATA_TYPES_LEVEL);
-        }
-        let group = match family {
-            Family::Released(group) => group,
-            _ => Group::Generic,
-        };
-        self.docs(group, since, syntax, summary)
+        self.docs(self.group, since, syntax, summary)
     }
 
     pub(crate) fn family(&self) -> Family {

@@ -2,9 +2,8 @@
 
 use crate::command::args::{syntax_error, wrong_arity_of};
 use crate::command::session::effect::{Effect, ok};
-use crate::command::table::columns::Family;
 use crate::command::table::flag_sets::ALWAYS;
-use crate::command::{Group, Spec, table};
+use crate::command::{Spec, table};
 use crate::resp::Reply;
 
 /// The row of a container that does nothing without a subcommand.
@@ -15,16 +14,10 @@ pub(crate) const fn row(name: &'static str, subcommands: &'static [Spec]) -> Spe
 }
 
 /// The row of a container's HELP subcommand.
-pub(crate) const fn help(name: &'static str, group: Group, since: &'static str) -> Spec {
+pub(crate) const fn help(name: &'static str, since: &'static str) -> Spec {
     Spec::session(name, 2, help_text)
         .flags(ALWAYS)
-        .docs(group, since, "", "Lists the subcommands")
-}
-
-/// As [`help`], for any family.
-pub(crate) const fn family_help(name: &'static str, family: Family, since: &'static str) -> Spec {
-    let row = help(name, Group::Generic, since);
-    row.about(family, since, row.syntax, row.summary)
+        .about(since, "", "Lists the subcommands")
 }
 
 /// The function of a container that needs a subcommand. The arity check normally fails first.

@@ -21,20 +21,14 @@ pub(crate) const ROWS: &[Spec] =
             .subcommands(COMMAND),
     ];
 
-const COMMAND: &[Spec] = &[
+const COMMAND: &[Spec] = &Group::Connection.rows([
     Spec::session("command|count", 2, |args| count(args, &Renames::default()))
         .flags(ALWAYS)
-        .docs(
-            Group::Connection,
-            "2.8.13",
-            "",
-            "Returns the number of commands",
-        ),
+        .about("2.8.13", "", "Returns the number of commands"),
     Spec::session("command|info", -2, |args| info(args, &Renames::default()))
         .flags(ALWAYS)
         .complexity("O(N) with N commands")
-        .docs(
-            Group::Connection,
+        .about(
             "2.8.13",
             "[command-name [command-name ...]]",
             "Returns arity, flags and keys of commands",
@@ -42,8 +36,7 @@ const COMMAND: &[Spec] = &[
     Spec::session("command|docs", -2, |args| docs(args, &Renames::default()))
         .flags(ALWAYS)
         .complexity("O(N) with N commands")
-        .docs(
-            Group::Connection,
+        .about(
             "7.0.0",
             "[command-name [command-name ...]]",
             "Returns the documentation of commands",
@@ -51,8 +44,7 @@ const COMMAND: &[Spec] = &[
     Spec::session("command|list", -2, |args| list(args, &Renames::default()))
         .flags(ALWAYS)
         .complexity("O(N) with N commands")
-        .docs(
-            Group::Connection,
+        .about(
             "7.0.0",
             "[FILTERBY MODULE module | ACLCAT category | PATTERN pattern]",
             "Returns the names of commands",
@@ -62,8 +54,7 @@ const COMMAND: &[Spec] = &[
     })
     .flags(ALWAYS)
     .complexity("O(N) with N arguments")
-    .docs(
-        Group::Connection,
+    .about(
         "2.8.13",
         "command [arg ...]",
         "Returns the keys of a request",
@@ -73,14 +64,13 @@ const COMMAND: &[Spec] = &[
     })
     .flags(ALWAYS)
     .complexity("O(N) with N arguments")
-    .docs(
-        Group::Connection,
+    .about(
         "7.0.0",
         "command [arg ...]",
         "Returns the keys of a request with their access flags",
     ),
-    container::help("command|help", Group::Connection, "5.0.0"),
-];
+    container::help("command|help", "5.0.0"),
+]);
 
 /// The answer of one of these rows on a node with other names. As in Redis, a renamed command is found
 /// by its new name and shown under its own, so that no reply reveals the new one.

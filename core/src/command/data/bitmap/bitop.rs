@@ -12,7 +12,7 @@ use crate::level::{FIRST_LEVEL, REDIS_8_LEVEL};
 use crate::resp::Reply;
 use crate::result_limit::ResultSize;
 
-pub(crate) const ROWS: &[Spec] = &[Spec::write("bitop", -4, bitop)
+pub(crate) const ROWS: &[Spec] = &Family::Bitmap.rows([Spec::write("bitop", -4, bitop)
     .level_by(level)
     .access_apart(KeyFlags::OVERWRITE, KeyFlags::READ)
     .keys(2, -1, 1)
@@ -20,11 +20,10 @@ pub(crate) const ROWS: &[Spec] = &[Spec::write("bitop", -4, bitop)
     .check(|args| Operator::parse(args).map(drop))
     .complexity("O(N) with N bytes in all sources")
     .about(
-        Family::Bitmap,
         "2.6.0",
         "(AND | OR | XOR | NOT | DIFF | DIFF1 | ANDOR | ONE) destination key [key ...]",
         "Stores a bitwise combination of strings",
-    )];
+    )]);
 
 /// The most bytes in all sources. Every write waits for BITOP, and a short request can name a long
 /// string many times. Changing this needs a feature level.

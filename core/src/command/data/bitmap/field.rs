@@ -10,14 +10,13 @@ use crate::keyspace::{Txn, View};
 use crate::resp::Reply;
 use crate::resp::number::parse_int;
 
-pub(crate) const ROWS: &[Spec] = &[
+pub(crate) const ROWS: &[Spec] = &Family::Bitmap.rows([
     Spec::write("setbit", 4, setbit)
         .keys(1, 1, 1)
         .flags(GROWS)
         .check(|args| parse_setbit(args).map(drop))
         .complexity("O(log N) with N bytes")
         .about(
-            Family::Bitmap,
             "2.2.0",
             "key offset value",
             "Sets or clears a bit and returns its previous value",
@@ -26,12 +25,7 @@ pub(crate) const ROWS: &[Spec] = &[
         .keys(1, 1, 1)
         .flags(FAST)
         .complexity("O(log N) with N bytes")
-        .about(
-            Family::Bitmap,
-            "2.2.0",
-            "key offset",
-            "Returns a bit of a string",
-        ),
+        .about("2.2.0", "key offset", "Returns a bit of a string"),
     Spec::write("bitfield", -2, bitfield)
         .access_by(bitfield_access)
         .keys(1, 1, 1)
@@ -39,7 +33,6 @@ pub(crate) const ROWS: &[Spec] = &[
         .check(|args| parse_operations(args).map(drop))
         .complexity("O(log N) per operation, with N bytes")
         .about(
-            Family::Bitmap,
             "3.2.0",
             "key [GET encoding offset | SET encoding offset value | \
              INCRBY encoding offset increment | OVERFLOW (WRAP | SAT | FAIL) ...]",
@@ -50,12 +43,11 @@ pub(crate) const ROWS: &[Spec] = &[
         .flags(FAST)
         .complexity("O(log N) per operation, with N bytes")
         .about(
-            Family::Bitmap,
             "6.0.0",
             "key [GET encoding offset [GET encoding offset ...]]",
             "Reads integers from a string",
         ),
-];
+]);
 
 #[derive(Debug, Clone, Copy)]
 struct Operation {

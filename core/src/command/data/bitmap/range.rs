@@ -13,13 +13,12 @@ use crate::keyspace::View;
 use crate::level::Redis;
 use crate::resp::Reply;
 
-pub(crate) const ROWS: &[Spec] = &[
+pub(crate) const ROWS: &[Spec] = &Family::Bitmap.rows([
     Spec::read("bitcount", -2, bitcount)
         .keys(1, 1, 1)
         .flags(COSTLY)
         .complexity("O(N) with N bytes in the range")
         .about(
-            Family::Bitmap,
             "2.6.0",
             "key [start end [BYTE | BIT]]",
             "Counts the set bits of a string",
@@ -29,12 +28,11 @@ pub(crate) const ROWS: &[Spec] = &[
         .flags(COSTLY)
         .complexity("O(N) with N bytes in the range")
         .about(
-            Family::Bitmap,
             "2.8.7",
             "key bit [start [end [BYTE | BIT]]]",
             "Finds the first set or clear bit of a string",
         ),
-];
+]);
 
 /// A range as clients give it: both ends are included, and negative ones count from the end.
 #[derive(Debug, Clone, Copy)]

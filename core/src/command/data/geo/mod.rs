@@ -19,7 +19,7 @@ use crate::keyspace::types::sorted_set::SortedSet;
 use crate::keyspace::{Txn, View};
 use crate::resp::Reply;
 
-pub(crate) const ROWS: &[Spec] = &[
+pub(crate) const ROWS: &[Spec] = &Family::Geo.rows([
     Spec::write("geoadd", -5, geoadd)
         .access(KeyFlags::UPDATE)
         .keys(1, 1, 1)
@@ -27,7 +27,6 @@ pub(crate) const ROWS: &[Spec] = &[
         .flags(GROWS)
         .complexity("O(log N) for each member")
         .about(
-            Family::Geo,
             "3.2.0",
             "key [NX | XX] [CH] longitude latitude member [longitude latitude member ...]",
             "Adds members or changes their positions",
@@ -37,7 +36,6 @@ pub(crate) const ROWS: &[Spec] = &[
         .shape(Shape::Coordinates)
         .complexity("O(log N) for each member")
         .about(
-            Family::Geo,
             "3.2.0",
             "key [member [member ...]]",
             "Returns the longitude and latitude of each member",
@@ -46,7 +44,6 @@ pub(crate) const ROWS: &[Spec] = &[
         .keys(1, 1, 1)
         .complexity("O(log N) for each member")
         .about(
-            Family::Geo,
             "3.2.0",
             "key [member [member ...]]",
             "Returns the standard geohash of each member",
@@ -55,12 +52,11 @@ pub(crate) const ROWS: &[Spec] = &[
         .keys(1, 1, 1)
         .complexity("O(log N)")
         .about(
-            Family::Geo,
             "3.2.0",
             "key member1 member2 [M | KM | FT | MI]",
             "Returns the great-circle distance between two members",
         ),
-];
+]);
 
 fn parse_geoadd<'a>(args: &[&'a [u8]]) -> Result<Addition<'a>, Reply> {
     let mut rest = &args[2..];

@@ -15,14 +15,13 @@ use crate::keyspace::{Txn, View};
 use crate::resp::Reply;
 use crate::result_limit::ResultSize;
 
-pub(crate) const ROWS: &[Spec] = &[
+pub(crate) const ROWS: &[Spec] = &Family::Geo.rows([
     Spec::read("geosearch", -7, |call, view| read(call, view, Form::Search))
         .keys(1, 1, 1)
         .shape(Shape::Coordinates)
         .flags(COSTLY)
         .complexity("O(log N + M log M) with M members near the area")
         .about(
-            Family::Geo,
             "6.2.0",
             "key (FROMMEMBER member | FROMLONLAT longitude latitude) (BYRADIUS radius | BYBOX \
              width height) (M | KM | FT | MI) [COUNT count [ANY]] [ASC | DESC] [WITHCOORD] \
@@ -37,7 +36,6 @@ pub(crate) const ROWS: &[Spec] = &[
     .flags(GROWS)
     .complexity("O(log N + M log M) with M members near the area")
     .about(
-        Family::Geo,
         "6.2.0",
         "destination source (FROMMEMBER member | FROMLONLAT longitude latitude) (BYRADIUS \
              radius | BYBOX width height) (M | KM | FT | MI) [COUNT count [ANY]] [ASC | DESC] \
@@ -52,7 +50,6 @@ pub(crate) const ROWS: &[Spec] = &[
         .flags(GROWS)
         .complexity("O(log N + M log M) with M members near the area")
         .about(
-            Family::Geo,
             "3.2.0",
             "key longitude latitude radius (M | KM | FT | MI) [WITHCOORD] [WITHDIST] \
              [WITHHASH] [COUNT count [ANY]] [ASC | DESC] [STORE key | STOREDIST key]",
@@ -66,7 +63,6 @@ pub(crate) const ROWS: &[Spec] = &[
     .flags(COSTLY)
     .complexity("O(log N + M log M) with M members near the area")
     .about(
-        Family::Geo,
         "3.2.10",
         "key longitude latitude radius (M | KM | FT | MI) [WITHCOORD] [WITHDIST] \
              [WITHHASH] [COUNT count [ANY]] [ASC | DESC]",
@@ -82,7 +78,6 @@ pub(crate) const ROWS: &[Spec] = &[
     .flags(GROWS)
     .complexity("O(log N + M log M) with M members near the area")
     .about(
-        Family::Geo,
         "3.2.0",
         "key member radius (M | KM | FT | MI) [WITHCOORD] [WITHDIST] [WITHHASH] [COUNT \
              count [ANY]] [ASC | DESC] [STORE key | STOREDIST key]",
@@ -96,13 +91,12 @@ pub(crate) const ROWS: &[Spec] = &[
     .flags(COSTLY)
     .complexity("O(log N + M log M) with M members near the area")
     .about(
-        Family::Geo,
         "3.2.10",
         "key member radius (M | KM | FT | MI) [WITHCOORD] [WITHDIST] [WITHHASH] [COUNT \
              count [ANY]] [ASC | DESC]",
         "Returns the members around a member",
     ),
-];
+]);
 
 /// A member within the area.
 struct Match {

@@ -11,14 +11,13 @@ use crate::keyspace::Txn;
 use crate::keyspace::types::hash::Hash;
 use crate::resp::Reply;
 
-pub(crate) const ROWS: &[Spec] = &[
+pub(crate) const ROWS: &[Spec] = &Family::Hash.rows([
     Spec::write("hgetex", -5, hgetex)
         .level_by(|args| field_list::level(args, 1, |args| parse_hgetex(args).map(drop)))
         .keys(1, 1, 1)
         .flags(FAST)
         .check(|args| parse_hgetex(args).map(drop))
         .about(
-            Family::Hash,
             "8.0.0",
             "key [EX seconds | PX milliseconds | EXAT unix-time-seconds | PXAT \
              unix-time-milliseconds | PERSIST] FIELDS numfields field [field ...]",
@@ -32,7 +31,6 @@ pub(crate) const ROWS: &[Spec] = &[
         .flags(GROWS.with(FAST))
         .check(|args| parse_hsetex(args).map(drop))
         .about(
-            Family::Hash,
             "8.0.0",
             "key [NX | XX] [FNX | FXX] [EX seconds | PX milliseconds | EXAT unix-time-seconds | \
              PXAT unix-time-milliseconds | KEEPTTL] FIELDS numfields field value [field value \
@@ -46,13 +44,12 @@ pub(crate) const ROWS: &[Spec] = &[
         .flags(FAST)
         .check(|args| field_list::after_key(args).map(drop))
         .about(
-            Family::Hash,
             "8.0.0",
             "key FIELDS numfields field [field ...]",
             "Removes fields and returns their values",
         )
         .complexity("O(log N) per field"),
-];
+]);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Expiry {

@@ -10,30 +10,24 @@ use crate::keyspace::Txn;
 use crate::keyspace::types::hash::{Field, Hash};
 use crate::resp::{Reply, number};
 
-pub(crate) const ROWS: &[Spec] = &[
+pub(crate) const ROWS: &[Spec] = &Family::Hash.rows([
     Spec::write("hincrby", 4, hincrby)
         .keys(1, 1, 1)
         .flags(GROWS.with(FAST).with(ONE_EDIT))
         .check(|args| integer(args[3]).map(drop))
-        .about(
-            Family::Hash,
-            "2.0.0",
-            "key field increment",
-            "Adds an integer to a field",
-        )
+        .about("2.0.0", "key field increment", "Adds an integer to a field")
         .complexity("O(log N)"),
     Spec::write("hincrbyfloat", 4, hincrbyfloat)
         .keys(1, 1, 1)
         .flags(GROWS.with(FAST).with(ONE_EDIT))
         .check(|args| finite(args[3]).map(drop))
         .about(
-            Family::Hash,
             "2.6.0",
             "key field increment",
             "Adds a floating-point number to a field",
         )
         .complexity("O(log N)"),
-];
+]);
 
 fn field_or_zero(hash: &Hash<'_>, name: &[u8]) -> Result<Field, Failure> {
     Ok(hash.get(name)?.unwrap_or_else(|| Field {

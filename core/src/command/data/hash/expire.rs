@@ -14,7 +14,7 @@ use crate::keyspace::types::hash::Hash;
 use crate::keyspace::{Txn, View};
 use crate::resp::Reply;
 
-pub(crate) const ROWS: &[Spec] = &[
+pub(crate) const ROWS: &[Spec] = &Family::Hash.rows([
     Spec::write("hexpire", -6, |call, txn| expire(call, txn, Unit::Ex))
         .level_by(level)
         .access(KeyFlags::UPDATE)
@@ -22,7 +22,6 @@ pub(crate) const ROWS: &[Spec] = &[
         .flags(FAST)
         .check(|args| parse(args, Unit::Ex, 0).map(drop))
         .about(
-            Family::Hash,
             "7.4.0",
             "key seconds [NX | XX | GT | LT] FIELDS numfields field [field ...]",
             "Sets the time to live of fields in seconds",
@@ -35,7 +34,6 @@ pub(crate) const ROWS: &[Spec] = &[
         .flags(FAST)
         .check(|args| parse(args, Unit::Px, 0).map(drop))
         .about(
-            Family::Hash,
             "7.4.0",
             "key milliseconds [NX | XX | GT | LT] FIELDS numfields field [field ...]",
             "Sets the time to live of fields in milliseconds",
@@ -48,7 +46,6 @@ pub(crate) const ROWS: &[Spec] = &[
         .flags(FAST)
         .check(|args| parse(args, Unit::ExAt, 0).map(drop))
         .about(
-            Family::Hash,
             "7.4.0",
             "key unix-time-seconds [NX | XX | GT | LT] FIELDS numfields field [field ...]",
             "Sets the expiry of fields as a Unix time in seconds",
@@ -61,7 +58,6 @@ pub(crate) const ROWS: &[Spec] = &[
         .flags(FAST)
         .check(|args| parse(args, Unit::PxAt, 0).map(drop))
         .about(
-            Family::Hash,
             "7.4.0",
             "key unix-time-milliseconds [NX | XX | GT | LT] FIELDS numfields field [field ...]",
             "Sets the expiry of fields as a Unix time in milliseconds",
@@ -71,7 +67,6 @@ pub(crate) const ROWS: &[Spec] = &[
         .keys(1, 1, 1)
         .flags(FAST)
         .about(
-            Family::Hash,
             "7.4.0",
             "key FIELDS numfields field [field ...]",
             "Returns the time to live of fields in seconds",
@@ -81,7 +76,6 @@ pub(crate) const ROWS: &[Spec] = &[
         .keys(1, 1, 1)
         .flags(FAST)
         .about(
-            Family::Hash,
             "7.4.0",
             "key FIELDS numfields field [field ...]",
             "Returns the time to live of fields in milliseconds",
@@ -93,7 +87,6 @@ pub(crate) const ROWS: &[Spec] = &[
     .keys(1, 1, 1)
     .flags(FAST)
     .about(
-        Family::Hash,
         "7.4.0",
         "key FIELDS numfields field [field ...]",
         "Returns the expiry of fields as a Unix time in seconds",
@@ -105,7 +98,6 @@ pub(crate) const ROWS: &[Spec] = &[
     .keys(1, 1, 1)
     .flags(FAST)
     .about(
-        Family::Hash,
         "7.4.0",
         "key FIELDS numfields field [field ...]",
         "Returns the expiry of fields as a Unix time in milliseconds",
@@ -117,13 +109,12 @@ pub(crate) const ROWS: &[Spec] = &[
         .flags(FAST)
         .check(|args| field_list::after_key(args).map(drop))
         .about(
-            Family::Hash,
             "7.4.0",
             "key FIELDS numfields field [field ...]",
             "Removes the expiry of fields",
         )
         .complexity("O(log N) per field"),
-];
+]);
 
 // The replies for a field that exists.
 const CONDITION_UNMET: i64 = 0;

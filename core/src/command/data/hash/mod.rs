@@ -20,14 +20,13 @@ use crate::keyspace::types::hash::{Field, FieldMeta, Hash};
 use crate::keyspace::{Txn, View};
 use crate::resp::Reply;
 
-pub(crate) const ROWS: &[Spec] = &[
+pub(crate) const ROWS: &[Spec] = &Family::Hash.rows([
     Spec::write("hset", -4, hset)
         .access(KeyFlags::UPDATE)
         .keys(1, 1, 1)
         .flags(GROWS.with(FAST).with(ONE_EDIT))
         .check(|args| pairs(args, 2).map(drop))
         .about(
-            Family::Hash,
             "2.0.0",
             "key field value [field value ...]",
             "Sets fields and counts the new ones",
@@ -39,7 +38,6 @@ pub(crate) const ROWS: &[Spec] = &[
         .flags(GROWS.with(FAST).with(ONE_EDIT))
         .check(|args| pairs(args, 2).map(drop))
         .about(
-            Family::Hash,
             "2.0.0",
             "key field value [field value ...]",
             "Sets fields and replies OK",
@@ -49,19 +47,13 @@ pub(crate) const ROWS: &[Spec] = &[
         .access(KeyFlags::ADD)
         .keys(1, 1, 1)
         .flags(GROWS.with(FAST).with(ONE_EDIT))
-        .about(
-            Family::Hash,
-            "2.0.0",
-            "key field value",
-            "Sets a field unless it exists",
-        )
+        .about("2.0.0", "key field value", "Sets a field unless it exists")
         .complexity("O(log N)"),
     Spec::write("hdel", -3, hdel)
         .access(KeyFlags::TRIM)
         .keys(1, 1, 1)
         .flags(FAST.with(ONE_EDIT))
         .about(
-            Family::Hash,
             "2.0.0",
             "key field [field ...]",
             "Removes fields from a hash",
@@ -70,18 +62,12 @@ pub(crate) const ROWS: &[Spec] = &[
     Spec::read("hget", 3, hget)
         .keys(1, 1, 1)
         .flags(FAST)
-        .about(
-            Family::Hash,
-            "2.0.0",
-            "key field",
-            "Returns a field's value",
-        )
+        .about("2.0.0", "key field", "Returns a field's value")
         .complexity("O(log N)"),
     streamed_read!("hmget", -3, hmget)
         .keys(1, 1, 1)
         .flags(FAST)
         .about(
-            Family::Hash,
             "2.0.0",
             "key field [field ...]",
             "Returns the values of several fields",
@@ -91,19 +77,13 @@ pub(crate) const ROWS: &[Spec] = &[
         .access(KeyFlags::INSPECT)
         .keys(1, 1, 1)
         .flags(FAST)
-        .about(
-            Family::Hash,
-            "2.0.0",
-            "key field",
-            "Tests whether a hash has a field",
-        )
+        .about("2.0.0", "key field", "Tests whether a hash has a field")
         .complexity("O(log N)"),
     Spec::read("hstrlen", 3, hstrlen)
         .access(KeyFlags::INSPECT)
         .keys(1, 1, 1)
         .flags(FAST)
         .about(
-            Family::Hash,
             "3.2.0",
             "key field",
             "Returns the size of a field's value in bytes",
@@ -113,20 +93,19 @@ pub(crate) const ROWS: &[Spec] = &[
         .access(KeyFlags::INSPECT)
         .keys(1, 1, 1)
         .flags(FAST)
-        .about(Family::Hash, "2.0.0", "key", "Counts the fields of a hash")
+        .about("2.0.0", "key", "Counts the fields of a hash")
         .complexity("O(1), or O(log N) if fields have an expiry"),
     range_read!("hkeys", 2, hkeys)
         .keys(1, 1, 1)
-        .about(Family::Hash, "2.0.0", "key", "Lists the fields of a hash")
+        .about("2.0.0", "key", "Lists the fields of a hash")
         .complexity("O(N)"),
     range_read!("hvals", 2, hvals)
         .keys(1, 1, 1)
-        .about(Family::Hash, "2.0.0", "key", "Lists the values of a hash")
+        .about("2.0.0", "key", "Lists the values of a hash")
         .complexity("O(N)"),
     range_read!("hgetall", 2, hgetall)
         .keys(1, 1, 1)
         .about(
-            Family::Hash,
             "2.0.0",
             "key",
             "Lists the fields of a hash with their values",
@@ -136,13 +115,12 @@ pub(crate) const ROWS: &[Spec] = &[
         .keys(1, 1, 1)
         .flags(COSTLY)
         .about(
-            Family::Hash,
             "2.8.0",
             "key cursor [MATCH pattern] [COUNT count] [NOVALUES]",
             "Lists the fields and values of a hash in steps",
         )
         .complexity("O(log N + count) per call"),
-];
+]);
 
 /// Runs `change` on the hash at the call's key. Saves it and emits `events` if it was modified.
 fn edit(

@@ -12,17 +12,16 @@ use crate::keyspace::collection::{Tree, damaged};
 use crate::keyspace::types::hash::Hash;
 use crate::resp::Reply;
 
-pub(crate) const ROWS: &[Spec] = &[streamed_read!("hrandfield", -2, hrandfield)
+pub(crate) const ROWS: &[Spec] = &Family::Hash.rows([streamed_read!("hrandfield", -2, hrandfield)
     .keys(1, 1, 1)
     .flags(COSTLY)
     .shape(Shape::FlatPairs)
     .about(
-        Family::Hash,
         "6.2.0",
         "key [count [WITHVALUES]]",
         "Picks random fields of a hash, with repeats if the count is negative",
     )
-    .complexity("O(log N) per field")];
+    .complexity("O(log N) per field")]);
 
 /// Reading one random field costs about as much as reading this many in order.
 const PROBE_COST: u64 = 8;

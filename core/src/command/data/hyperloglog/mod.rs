@@ -22,14 +22,13 @@ use crate::keyspace::{Expire, Txn, View};
 use crate::resp::Reply;
 use crate::result_limit::ResultSize;
 
-pub(crate) const ROWS: &[Spec] = &[
+pub(crate) const ROWS: &[Spec] = &Family::HyperLogLog.rows([
     Spec::write("pfadd", -2, pfadd)
         .access(KeyFlags::ADD)
         .keys(1, 1, 1)
         .flags(GROWS.with(FAST))
         .complexity("O(N) with N elements")
         .about(
-            Family::HyperLogLog,
             "2.8.9",
             "key [element [element ...]]",
             "Adds elements to a HyperLogLog and returns whether it changed",
@@ -40,7 +39,6 @@ pub(crate) const ROWS: &[Spec] = &[
         .flags(COSTLY.with(Flags::MAY_REPLICATE))
         .complexity("O(N) with N keys")
         .about(
-            Family::HyperLogLog,
             "2.8.9",
             "key [key ...]",
             "Estimates the number of distinct elements in the union of HyperLogLogs",
@@ -51,7 +49,6 @@ pub(crate) const ROWS: &[Spec] = &[
         .flags(GROWS)
         .complexity("O(N) with N keys")
         .about(
-            Family::HyperLogLog,
             "2.8.9",
             "destination [key [key ...]]",
             "Adds the elements of other HyperLogLogs to one",
@@ -62,7 +59,6 @@ pub(crate) const ROWS: &[Spec] = &[
         .keys(2, 2, 1)
         .flags(GROWS.with(Flags::ADMIN))
         .about(
-            Family::HyperLogLog,
             "2.8.9",
             "(ENCODING | DECODE | GETREG | TODENSE) key",
             "Inspects or converts the encoding of a HyperLogLog",
@@ -70,12 +66,11 @@ pub(crate) const ROWS: &[Spec] = &[
     Spec::session("pfselftest", 1, pfselftest)
         .flags(Flags::ADMIN)
         .about(
-            Family::HyperLogLog,
             "2.8.9",
             "",
             "Checks that both encodings agree and estimate a known count",
         ),
-];
+]);
 
 fn load(view: &View<'_>, key: &[u8]) -> Result<Option<Sketch>, Failure> {
     // One more byte is enough to refuse a longer string.

@@ -3,13 +3,14 @@
 use super::document::{Change, Copies, Inspection, PathArg, length};
 use super::row;
 use crate::command::args::{integer, rank_range, syntax_error};
+use crate::command::table::columns::Family;
 use crate::command::table::flag_sets::{COSTLY, GROWS};
 use crate::command::{Answer, Call, Failure, Spec};
 use crate::json::{self, Excess, VALUES_MAX, Value};
 use crate::keyspace::{Txn, View};
 use crate::resp::Reply;
 
-pub(crate) const ROWS: &[Spec] = &[
+pub(crate) const ROWS: &[Spec] = &Family::Json.rows([
     row(
         Spec::write("json.arrappend", -4, append),
         "key path value [value ...]",
@@ -44,7 +45,7 @@ pub(crate) const ROWS: &[Spec] = &[
         "Returns the first index of a value in the arrays at a path",
     )
     .flags(COSTLY),
-];
+]);
 
 /// Changes each array at the path, which is the optional second argument.
 fn change_arrays(

@@ -6,13 +6,14 @@ use super::document::{PathArg, parse_stored};
 use super::row;
 use crate::command::args::{is_word, take};
 use crate::command::reply::range_reply::{RangeReply, Written, range_read, streamed_read};
+use crate::command::table::columns::Family;
 use crate::command::table::flag_sets::COSTLY;
 use crate::command::{Call, Failure, INLINE_RANGE_BYTES_MAX, Spec, too_long};
 use crate::json::{Evaluator, Format, TooLong, Value, Writer};
 use crate::keyspace::{self, View};
 use crate::resp::Reply;
 
-pub(crate) const ROWS: &[Spec] = &[
+pub(crate) const ROWS: &[Spec] = &Family::Json.rows([
     row(
         range_read!("json.get", -2, get),
         "key [INDENT indent] [NEWLINE newline] [SPACE space] [NOESCAPE] [path [path ...]]",
@@ -25,7 +26,7 @@ pub(crate) const ROWS: &[Spec] = &[
     )
     .keys(1, -2, 1)
     .flags(COSTLY),
-];
+]);
 
 /// The most paths of one JSON.GET. A parsed path is many times larger than its text.
 const PATHS_MAX: usize = 1 << 16;

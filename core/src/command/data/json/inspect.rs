@@ -12,7 +12,7 @@ use crate::json::Value;
 use crate::keyspace::View;
 use crate::resp::Reply;
 
-pub(crate) const ROWS: &[Spec] = &[
+pub(crate) const ROWS: &[Spec] = &Family::Json.rows([
     row(
         Spec::read("json.type", -2, types),
         "key [path]",
@@ -38,15 +38,10 @@ pub(crate) const ROWS: &[Spec] = &[
         "Returns the values at a path as nested replies",
     )
     .flags(COSTLY),
-    container::row("json.debug", DEBUG).about(
-        Family::Json,
-        "8.0.0",
-        "",
-        "Commands that inspect documents",
-    ),
-];
+    container::row("json.debug", DEBUG).about("8.0.0", "", "Commands that inspect documents"),
+]);
 
-const DEBUG: &[Spec] = &[
+const DEBUG: &[Spec] = &Family::Json.rows([
     row(
         Spec::read("json.debug|memory", -3, sizes),
         "key [path]",
@@ -54,8 +49,8 @@ const DEBUG: &[Spec] = &[
     )
     .keys(2, 2, 1)
     .flags(COSTLY),
-    container::family_help("json.debug|help", Family::Json, "8.0.0"),
-];
+    container::help("json.debug|help", "8.0.0"),
+]);
 
 fn types(call: &Call<'_>, view: &View<'_>) -> Answer {
     let values = Inspection {

@@ -13,7 +13,6 @@ pub(crate) mod set;
 mod tests;
 
 use crate::command::Spec;
-use crate::command::table::columns::Family;
 use crate::level::DOCUMENTS_LEVEL;
 
 /// Completes the row of a command whose first argument is a document's key.
@@ -21,5 +20,5 @@ const fn row(spec: Spec, syntax: &'static str, summary: &'static str) -> Spec {
     spec.keys(1, 1, 1)
         .level(DOCUMENTS_LEVEL)
         .complexity("O(N) with N bytes of document")
-        .about(Family::Json, "8.0.0", syntax, summary)
+        .about("8.0.0", syntax, summary)
 }

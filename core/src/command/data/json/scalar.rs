@@ -2,14 +2,14 @@
 
 use super::document::{Change, Copies, Inspection, PathArg, length, number_reply, wrong_type};
 use super::row;
-use crate::command::table::columns::Shape;
+use crate::command::table::columns::{Family, Shape};
 use crate::command::table::flag_sets::{COSTLY, GROWS};
 use crate::command::{Answer, Call, Spec};
 use crate::json::{self, Path, Value};
 use crate::keyspace::{Txn, View};
 use crate::resp::Reply;
 
-pub(crate) const ROWS: &[Spec] = &[
+pub(crate) const ROWS: &[Spec] = &Family::Json.rows([
     row(
         Spec::write("json.numincrby", 4, |call, txn| calculate(call, txn, &ADD)),
         "key path value",
@@ -47,7 +47,7 @@ pub(crate) const ROWS: &[Spec] = &[
         "Returns the lengths of the strings at a path, in bytes",
     )
     .flags(COSTLY),
-];
+]);
 
 /// Two integers give an integer if the result is one and fits into 64 bits. All else gives a float.
 struct Operation {

@@ -5,13 +5,14 @@ use std::convert::Infallible;
 use super::document::{Copies, PathArg, length, load, no_such_key, save};
 use super::row;
 use crate::command::args::{is_word, syntax_error, wrong_arity_of};
+use crate::command::table::columns::Family;
 use crate::command::table::flag_sets::GROWS;
 use crate::command::{Answer, Call, Failure, Spec};
 use crate::json::{self, Evaluator, LastStep, Targets, Value};
 use crate::keyspace::{self, Expire, Kind, Txn};
 use crate::resp::Reply;
 
-pub(crate) const ROWS: &[Spec] = &[
+pub(crate) const ROWS: &[Spec] = &Family::Json.rows([
     row(
         Spec::write("json.set", -4, set),
         "key path value [NX | XX]",
@@ -46,7 +47,7 @@ pub(crate) const ROWS: &[Spec] = &[
         "key [path]",
         "Empties the arrays and objects at a path, and sets its numbers to 0",
     ),
-];
+]);
 
 /// What a write does, depending on whether its path matches.
 #[derive(Clone, Copy, PartialEq, Eq)]

@@ -9,7 +9,7 @@ use crate::level::{DATA_TYPES_LEVEL, FIRST_LEVEL};
 use crate::resp::Reply;
 use crate::result_limit::ResultSize;
 
-pub(crate) const ROWS: &[Spec] = &[
+pub(crate) const ROWS: &[Spec] = &Group::Generic.rows([
     Spec::write("copy", -3, copy)
         .level_by(copy_level)
         .access_apart(KeyFlags::READ, KeyFlags::OVERWRITE)
@@ -17,8 +17,7 @@ pub(crate) const ROWS: &[Spec] = &[
         .flags(GROWS)
         .check(|args| CopyOptions::parse(args).map(drop))
         .complexity("O(N) with N bytes of value")
-        .docs(
-            Group::Generic,
+        .about(
             "6.2.0",
             "source destination [DB destination-db] [REPLACE]",
             "Copies a key's value and expiry to another key",
@@ -28,8 +27,7 @@ pub(crate) const ROWS: &[Spec] = &[
         .flags(FAST)
         .level(DATA_TYPES_LEVEL)
         .check(|args| parse(args[2]).map(drop))
-        .docs(
-            Group::Generic,
+        .about(
             "1.0.0",
             "key db",
             "Moves a key to another database, unless it exists there",
@@ -38,8 +36,7 @@ pub(crate) const ROWS: &[Spec] = &[
         .flags(FAST.with(Flags::DANGEROUS))
         .level(DATA_TYPES_LEVEL)
         .check(|args| swapped(args).map(drop))
-        .docs(
-            Group::Generic,
+        .about(
             "4.0.0",
             "index1 index2",
             "Exchanges the contents of two databases",
@@ -48,8 +45,7 @@ pub(crate) const ROWS: &[Spec] = &[
         .role(Role::Flush)
         .flags(Flags::DANGEROUS)
         .check(check_flush)
-        .docs(
-            Group::Generic,
+        .about(
             "1.0.0",
             "[ASYNC | SYNC]",
             "Deletes all keys of the selected database in constant time",
@@ -58,8 +54,7 @@ pub(crate) const ROWS: &[Spec] = &[
         .role(Role::Flush)
         .flags(Flags::DANGEROUS)
         .check(check_flush)
-        .docs(
-            Group::Generic,
+        .about(
             "1.0.0",
             "[ASYNC | SYNC]",
             "Deletes all keys in constant time",
@@ -67,8 +62,8 @@ pub(crate) const ROWS: &[Spec] = &[
     // Costly because it looks up every key that has an unflushed change.
     Spec::read("dbsize", 1, |_, view| Ok(Reply::Int(view.len()? as i64)))
         .flags(FAST.with(COSTLY))
-        .docs(Group::Generic, "1.0.0", "", "Returns the number of keys"),
-];
+        .about("1.0.0", "", "Returns the number of keys"),
+]);
 
 /// SELECT inside a command batch. It lasts until the end of the batch.
 pub(crate) static LOGGED_SELECT: Spec = Spec::write("select", 2, select).level(DATA_TYPES_LEVEL);

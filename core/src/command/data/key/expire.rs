@@ -8,14 +8,13 @@ use crate::command::{Answer, Call, Failure, Group, Spec};
 use crate::keyspace::{Txn, View};
 use crate::resp::Reply;
 
-pub(crate) const ROWS: &[Spec] = &[
+pub(crate) const ROWS: &[Spec] = &Group::Generic.rows([
     Spec::write("expire", -3, |call, txn| expire(call, txn, Unit::Ex))
         .access(KeyFlags::UPDATE)
         .keys(1, 1, 1)
         .flags(FAST)
         .check(|args| parse(args, Unit::Ex).map(drop))
-        .docs(
-            Group::Generic,
+        .about(
             "1.0.0",
             "key seconds [NX | XX | GT | LT]",
             "Sets a key's time to live in seconds",
@@ -25,8 +24,7 @@ pub(crate) const ROWS: &[Spec] = &[
         .keys(1, 1, 1)
         .flags(FAST)
         .check(|args| parse(args, Unit::Px).map(drop))
-        .docs(
-            Group::Generic,
+        .about(
             "2.6.0",
             "key milliseconds [NX | XX | GT | LT]",
             "Sets a key's time to live in milliseconds",
@@ -36,8 +34,7 @@ pub(crate) const ROWS: &[Spec] = &[
         .keys(1, 1, 1)
         .flags(FAST)
         .check(|args| parse(args, Unit::ExAt).map(drop))
-        .docs(
-            Group::Generic,
+        .about(
             "1.2.0",
             "key unix-time-seconds [NX | XX | GT | LT]",
             "Sets a key's expiry as a Unix time in seconds",
@@ -47,8 +44,7 @@ pub(crate) const ROWS: &[Spec] = &[
         .keys(1, 1, 1)
         .flags(FAST)
         .check(|args| parse(args, Unit::PxAt).map(drop))
-        .docs(
-            Group::Generic,
+        .about(
             "2.6.0",
             "key unix-time-milliseconds [NX | XX | GT | LT]",
             "Sets a key's expiry as a Unix time in milliseconds",
@@ -56,8 +52,7 @@ pub(crate) const ROWS: &[Spec] = &[
     Spec::read("ttl", 2, |call, view| expiry(call, view, Unit::Ex))
         .keys(1, 1, 1)
         .flags(FAST)
-        .docs(
-            Group::Generic,
+        .about(
             "1.0.0",
             "key",
             "Returns a key's time to live in seconds: -1 without expiry, -2 if missing",
@@ -65,8 +60,7 @@ pub(crate) const ROWS: &[Spec] = &[
     Spec::read("pttl", 2, |call, view| expiry(call, view, Unit::Px))
         .keys(1, 1, 1)
         .flags(FAST)
-        .docs(
-            Group::Generic,
+        .about(
             "2.6.0",
             "key",
             "Returns a key's time to live in milliseconds: -1 without expiry, -2 if missing",
@@ -74,8 +68,7 @@ pub(crate) const ROWS: &[Spec] = &[
     Spec::read("expiretime", 2, |call, view| expiry(call, view, Unit::ExAt))
         .keys(1, 1, 1)
         .flags(FAST)
-        .docs(
-            Group::Generic,
+        .about(
             "7.0.0",
             "key",
             "Returns a key's expiry as a Unix time in seconds",
@@ -85,8 +78,7 @@ pub(crate) const ROWS: &[Spec] = &[
     })
     .keys(1, 1, 1)
     .flags(FAST)
-    .docs(
-        Group::Generic,
+    .about(
         "7.0.0",
         "key",
         "Returns a key's expiry as a Unix time in milliseconds",
@@ -95,8 +87,8 @@ pub(crate) const ROWS: &[Spec] = &[
         .access(KeyFlags::UPDATE)
         .keys(1, 1, 1)
         .flags(FAST)
-        .docs(Group::Generic, "2.2.0", "key", "Removes a key's expiry"),
-];
+        .about("2.2.0", "key", "Removes a key's expiry"),
+]);
 
 /// The time that EXPIRE or a variant was given, in milliseconds, and its condition.
 fn parse(args: &[&[u8]], unit: Unit) -> Result<(i64, ExpiryCondition), Reply> {

@@ -14,13 +14,12 @@ use crate::command::{Answer, Call, Failure, Flags, Group, Spec};
 use crate::keyspace::{Txn, View};
 use crate::resp::{Reply, glob};
 
-pub(crate) const ROWS: &[Spec] = &[
+pub(crate) const ROWS: &[Spec] = &Group::Generic.rows([
     Spec::write("del", -2, del)
         .access(KeyFlags::REMOVE)
         .keys(1, -1, 1)
         .complexity("O(N) with N keys")
-        .docs(
-            Group::Generic,
+        .about(
             "1.0.0",
             "key [key ...]",
             "Deletes keys and returns how many there were",
@@ -30,8 +29,7 @@ pub(crate) const ROWS: &[Spec] = &[
         .keys(1, -1, 1)
         .flags(FAST)
         .complexity("O(N) with N keys")
-        .docs(
-            Group::Generic,
+        .about(
             "4.0.0",
             "key [key ...]",
             "Deletes keys and returns how many there were, as DEL does",
@@ -41,8 +39,7 @@ pub(crate) const ROWS: &[Spec] = &[
         .keys(1, -1, 1)
         .flags(FAST)
         .complexity("O(N) with N keys")
-        .docs(
-            Group::Generic,
+        .about(
             "1.0.0",
             "key [key ...]",
             "Returns how many of these keys exist",
@@ -52,8 +49,7 @@ pub(crate) const ROWS: &[Spec] = &[
         .keys(1, -1, 1)
         .flags(FAST)
         .complexity("O(N) with N keys")
-        .docs(
-            Group::Generic,
+        .about(
             "3.2.1",
             "key [key ...]",
             "Returns how many of these keys exist",
@@ -62,37 +58,25 @@ pub(crate) const ROWS: &[Spec] = &[
         .access(KeyFlags::INSPECT)
         .keys(1, 1, 1)
         .flags(FAST)
-        .docs(
-            Group::Generic,
-            "1.0.0",
-            "key",
-            "Returns the type of a key's value",
-        ),
+        .about("1.0.0", "key", "Returns the type of a key's value"),
     streamed_read!("keys", 2, keys)
         .flags(COSTLY.with(Flags::DANGEROUS))
         .complexity("O(N) with N keys in the store")
-        .docs(
-            Group::Generic,
-            "1.0.0",
-            "pattern",
-            "Returns all keys that match a pattern",
-        ),
+        .about("1.0.0", "pattern", "Returns all keys that match a pattern"),
     streamed_read!("scan", -2, scan)
         .flags(COSTLY)
         .check(|args| parse_scan(args).map(drop))
         .complexity("O(N) with a count of N")
-        .docs(
-            Group::Generic,
+        .about(
             "2.8.0",
             "cursor [MATCH pattern] [COUNT count] [TYPE type]",
             "Iterates over keys with a cursor",
         ),
-    Spec::read("randomkey", 1, randomkey).docs(Group::Generic, "1.0.0", "", "Returns a random key"),
+    Spec::read("randomkey", 1, randomkey).about("1.0.0", "", "Returns a random key"),
     Spec::write("rename", 3, rename)
         .access_apart(KeyFlags::POP, KeyFlags::OVERWRITE)
         .keys(1, 2, 1)
-        .docs(
-            Group::Generic,
+        .about(
             "1.0.0",
             "key newkey",
             "Renames a key, overwriting the destination",
@@ -101,13 +85,12 @@ pub(crate) const ROWS: &[Spec] = &[
         .access_apart(KeyFlags::POP, KeyFlags::CREATE)
         .keys(1, 2, 1)
         .flags(FAST)
-        .docs(
-            Group::Generic,
+        .about(
             "1.0.0",
             "key newkey",
             "Renames a key unless the destination exists",
         ),
-];
+]);
 
 /// DEL and UNLINK are the same, because deleting is cheap for values of any size.
 fn del(call: &Call<'_>, txn: &mut Txn<'_>) -> Answer {

@@ -16,12 +16,11 @@ pub(crate) const ROWS: &[Spec] = &[container::row("object", OBJECT).docs(
     "Commands that inspect values",
 )];
 
-const OBJECT: &[Spec] = &[
+const OBJECT: &[Spec] = &Group::Generic.rows([
     Spec::read("object|encoding", 3, encoding)
         .access(KeyFlags::INSPECT)
         .keys(2, 2, 1)
-        .docs(
-            Group::Generic,
+        .about(
             "2.2.3",
             "key",
             "Returns the encoding that Redis would use for a key's value",
@@ -29,32 +28,17 @@ const OBJECT: &[Spec] = &[
     Spec::read("object|freq", 3, freq)
         .access(KeyFlags::INSPECT)
         .keys(2, 2, 1)
-        .docs(
-            Group::Generic,
-            "4.0.0",
-            "key",
-            "Refused: accesses are not counted",
-        ),
+        .about("4.0.0", "key", "Refused: accesses are not counted"),
     Spec::read("object|idletime", 3, idletime)
         .access(KeyFlags::INSPECT)
         .keys(2, 2, 1)
-        .docs(
-            Group::Generic,
-            "2.2.3",
-            "key",
-            "Returns 0: access times are not recorded",
-        ),
+        .about("2.2.3", "key", "Returns 0: access times are not recorded"),
     Spec::read("object|refcount", 3, refcount)
         .access(KeyFlags::INSPECT)
         .keys(2, 2, 1)
-        .docs(
-            Group::Generic,
-            "2.2.3",
-            "key",
-            "Returns 1: values are not shared",
-        ),
-    container::help("object|help", Group::Generic, "6.2.0"),
-];
+        .about("2.2.3", "key", "Returns 1: values are not shared"),
+    container::help("object|help", "6.2.0"),
+]);
 
 /// The longest string that Redis encodes as `embstr`.
 const EMBEDDED_BYTES_MAX: usize = 44;

@@ -20,13 +20,12 @@ use crate::keyspace::collection::{Collection, Tree};
 use crate::keyspace::{Kind, Txn, View};
 use crate::resp::Reply;
 
-pub(crate) const ROWS: &[Spec] = &[
+pub(crate) const ROWS: &[Spec] = &Family::List.rows([
     Spec::write("lpush", -3, |call, txn| push(call, txn, End::Left))
         .access(KeyFlags::ADD)
         .keys(1, 1, 1)
         .flags(GROWS.with(FAST).with(ONE_EDIT))
         .about(
-            Family::List,
             "1.0.0",
             "key element [element ...]",
             "Adds elements at the head of a list",
@@ -37,7 +36,6 @@ pub(crate) const ROWS: &[Spec] = &[
         .keys(1, 1, 1)
         .flags(GROWS.with(FAST).with(ONE_EDIT))
         .about(
-            Family::List,
             "1.0.0",
             "key element [element ...]",
             "Adds elements at the tail of a list",
@@ -48,7 +46,6 @@ pub(crate) const ROWS: &[Spec] = &[
         .keys(1, 1, 1)
         .flags(GROWS.with(FAST))
         .about(
-            Family::List,
             "2.2.0",
             "key element [element ...]",
             "Adds elements at the head of an existing list",
@@ -59,7 +56,6 @@ pub(crate) const ROWS: &[Spec] = &[
         .keys(1, 1, 1)
         .flags(GROWS.with(FAST))
         .about(
-            Family::List,
             "2.2.0",
             "key element [element ...]",
             "Adds elements at the tail of an existing list",
@@ -69,27 +65,16 @@ pub(crate) const ROWS: &[Spec] = &[
         .access(KeyFlags::INSPECT)
         .keys(1, 1, 1)
         .flags(FAST)
-        .about(
-            Family::List,
-            "1.0.0",
-            "key",
-            "Counts the elements of a list",
-        ),
+        .about("1.0.0", "key", "Counts the elements of a list"),
     Spec::read("lindex", 3, lindex)
         .keys(1, 1, 1)
-        .about(
-            Family::List,
-            "1.0.0",
-            "key index",
-            "Returns the element at an index",
-        )
+        .about("1.0.0", "key index", "Returns the element at an index")
         .complexity("O(log N)"),
     Spec::write("lset", 4, lset)
         .access(KeyFlags::UPDATE)
         .keys(1, 1, 1)
         .flags(GROWS)
         .about(
-            Family::List,
             "1.0.0",
             "key index element",
             "Replaces the element at an index",
@@ -98,7 +83,6 @@ pub(crate) const ROWS: &[Spec] = &[
     range_read!("lrange", 4, lrange)
         .keys(1, 1, 1)
         .about(
-            Family::List,
             "1.0.0",
             "key start stop",
             "Returns the elements between two indexes",
@@ -109,13 +93,12 @@ pub(crate) const ROWS: &[Spec] = &[
         .keys(1, 1, 1)
         .check(|args| indexes(args).map(drop))
         .about(
-            Family::List,
             "1.0.0",
             "key start stop",
             "Keeps only the elements between two indexes",
         )
         .complexity("O(M log N) for M removed elements"),
-];
+]);
 
 /// A trim that keeps at most one element in this many copies them instead of removing the rest.
 const REBUILD_RATIO: u64 = 64;

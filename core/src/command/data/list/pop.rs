@@ -15,14 +15,13 @@ use crate::keyspace::collection::{Collection, Tree};
 use crate::keyspace::{Kind, Txn};
 use crate::resp::Reply;
 
-pub(crate) const ROWS: &[Spec] = &[
+pub(crate) const ROWS: &[Spec] = &Family::List.rows([
     Spec::write("lpop", -2, |call, txn| lpop(call, txn, End::Left))
         .access(KeyFlags::POP)
         .keys(1, 1, 1)
         .flags(FAST.with(ONE_EDIT))
         .check(|args| pop_count(args).map(drop))
         .about(
-            Family::List,
             "1.0.0",
             "key [count]",
             "Pops elements from the head of a list",
@@ -34,7 +33,6 @@ pub(crate) const ROWS: &[Spec] = &[
         .flags(FAST.with(ONE_EDIT))
         .check(|args| pop_count(args).map(drop))
         .about(
-            Family::List,
             "1.0.0",
             "key [count]",
             "Pops elements from the tail of a list",
@@ -47,7 +45,6 @@ pub(crate) const ROWS: &[Spec] = &[
         .flags(NOSCRIPT_IN_7_0)
         .check(last_timeout)
         .about(
-            Family::List,
             "2.0.0",
             "key [key ...] timeout",
             "Pops the head of the first non-empty list, or waits for one",
@@ -60,7 +57,6 @@ pub(crate) const ROWS: &[Spec] = &[
         .flags(NOSCRIPT_IN_7_0)
         .check(last_timeout)
         .about(
-            Family::List,
             "2.0.0",
             "key [key ...] timeout",
             "Pops the tail of the first non-empty list, or waits for one",
@@ -71,7 +67,6 @@ pub(crate) const ROWS: &[Spec] = &[
         .movable_keys(MovableKeys::Counted(1))
         .check(|args| MultiPop::parse(args, End::parse).map(drop))
         .about(
-            Family::List,
             "7.0.0",
             "numkeys key [key ...] (LEFT | RIGHT) [COUNT count]",
             "Pops elements from the first non-empty list",
@@ -83,7 +78,6 @@ pub(crate) const ROWS: &[Spec] = &[
         .movable_keys(MovableKeys::Counted(2))
         .check(|args| MultiPop::parse_blocking(args, End::parse).map(drop))
         .about(
-            Family::List,
             "7.0.0",
             "timeout numkeys key [key ...] (LEFT | RIGHT) [COUNT count]",
             "Pops elements from the first non-empty list, or waits for one",
@@ -95,7 +89,6 @@ pub(crate) const ROWS: &[Spec] = &[
         .flags(GROWS)
         .check(|args| ends(args).map(drop))
         .about(
-            Family::List,
             "6.2.0",
             "source destination (LEFT | RIGHT) (LEFT | RIGHT)",
             "Moves an element from an end of one list to an end of another",
@@ -108,7 +101,6 @@ pub(crate) const ROWS: &[Spec] = &[
         .flags(GROWS.with(NOSCRIPT_IN_7_0))
         .check(|args| ends(args).map(drop))
         .about(
-            Family::List,
             "6.2.0",
             "source destination (LEFT | RIGHT) (LEFT | RIGHT) timeout",
             "Moves an element between lists, or waits for one",
@@ -119,7 +111,6 @@ pub(crate) const ROWS: &[Spec] = &[
         .keys(1, 2, 1)
         .flags(GROWS)
         .about(
-            Family::List,
             "1.2.0",
             "source destination",
             "Moves the tail of one list to the head of another",
@@ -132,13 +123,12 @@ pub(crate) const ROWS: &[Spec] = &[
         .flags(GROWS.with(NOSCRIPT_IN_7_0))
         .check(last_timeout)
         .about(
-            Family::List,
             "2.2.0",
             "source destination timeout",
             "Moves the tail of one list to the head of another, or waits for one",
         )
         .complexity("O(log N)"),
-];
+]);
 
 /// Unlike for the other types, a surplus argument is an arity error.
 fn pop_count(args: &[&[u8]]) -> Result<Option<u64>, Reply> {

@@ -15,14 +15,13 @@ use crate::level::Redis;
 use crate::resp::Reply;
 use crate::result_limit::ResultSize;
 
-pub(crate) const ROWS: &[Spec] = &[
+pub(crate) const ROWS: &[Spec] = &Family::List.rows([
     Spec::write("linsert", 5, linsert)
         .access(KeyFlags::ADD)
         .keys(1, 1, 1)
         .flags(GROWS)
         .check(|args| pivot_offset(args[2]).map(drop))
         .about(
-            Family::List,
             "2.2.0",
             "key (BEFORE | AFTER) pivot element",
             "Inserts an element next to the first occurrence of another",
@@ -33,7 +32,6 @@ pub(crate) const ROWS: &[Spec] = &[
         .keys(1, 1, 1)
         .check(|args| integer(args[2]).map(drop))
         .about(
-            Family::List,
             "1.0.0",
             "key count element",
             "Removes occurrences of an element",
@@ -43,13 +41,12 @@ pub(crate) const ROWS: &[Spec] = &[
         .keys(1, 1, 1)
         .flags(COSTLY)
         .about(
-            Family::List,
             "6.0.6",
             "key element [RANK rank] [COUNT count] [MAXLEN len]",
             "Finds the indexes at which an element occurs",
         )
         .complexity("O(N)"),
-];
+]);
 
 /// The number of matches that LREM finds before it removes them and resumes its search.
 const REMOVAL_BATCH: u64 = 1024;

@@ -36,7 +36,7 @@ const CREATE: Spec = row(
 .check(|args| Schema::parse(&args[2..]).map(drop))
 .complexity(BY_KEYS);
 
-pub(crate) const ROWS: &[Spec] = &[
+pub(crate) const ROWS: &[Spec] = &Family::Search.rows([
     CREATE,
     row(
         Spec::write("ft.alter", -6, alter),
@@ -108,14 +108,14 @@ pub(crate) const ROWS: &[Spec] = &[
         "alias",
         "Removes an alias if it exists",
     ),
-];
+]);
 
 /// A script could not wait for the check of its user's access.
 const fn row(spec: Spec, since: &'static str, syntax: &'static str, summary: &'static str) -> Spec {
     spec.role(Role::ChangeIndex)
         .flags(NOSCRIPT)
         .level(DOCUMENTS_LEVEL)
-        .about(Family::Search, since, syntax, summary)
+        .about(since, syntax, summary)
 }
 
 impl From<SearchError> for Failure {

@@ -36,10 +36,9 @@ type Attempt = Result<Option<Reply>, Failure>;
 
 pub(crate) type QueryFn = fn(&Call<'_>, &View<'_>, QueryContext<'_>) -> Attempt;
 
-pub(crate) const ROWS: &[Spec] = &[
+pub(crate) const ROWS: &[Spec] = &Family::Search.rows([
     row("ft.search", -3, search)
         .about(
-            Family::Search,
             "1.0.0",
             "name query [option ...]",
             "Returns the documents that match a query",
@@ -47,35 +46,27 @@ pub(crate) const ROWS: &[Spec] = &[
         .complexity("O(N) with N postings or vectors that the query names"),
     row("ft.aggregate", -3, aggregate)
         .about(
-            Family::Search,
             "1.1.0",
             "name query [step ...]",
             "Groups, computes on and sorts the matches of a query",
         )
         .complexity("O(N) with N matches"),
     row("ft.info", 2, describe).about(
-        Family::Search,
         "1.0.0",
         "name",
         "Returns the definition and the size of an index",
     ),
     row("ft._list", 1, list)
-        .about(
-            Family::Search,
-            "2.0.0",
-            "",
-            "Returns the names of the indexes",
-        )
+        .about("2.0.0", "", "Returns the names of the indexes")
         .complexity("O(N) with N indexes"),
     row("ft.tagvals", 3, tags)
         .about(
-            Family::Search,
             "1.0.0",
             "name field",
             "Returns the distinct tags of a field",
         )
         .complexity("O(N) with N tags"),
-];
+]);
 
 /// Runs with the arguments of a request that changes an index, before that is proposed. Apply does
 /// not know the user, and must not wait for a fill.

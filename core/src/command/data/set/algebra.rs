@@ -16,7 +16,7 @@ use crate::keyspace::{Kind, Txn, View};
 use crate::resp::Reply;
 use crate::result_limit::ResultSize;
 
-pub(crate) const ROWS: &[Spec] = &[
+pub(crate) const ROWS: &[Spec] = &Family::Set.rows([
     streamed_read!("sinter", -2, |call, view, reply| list(
         call,
         view,
@@ -26,7 +26,6 @@ pub(crate) const ROWS: &[Spec] = &[
     .keys(1, -1, 1)
     .flags(COSTLY)
     .about(
-        Family::Set,
         "1.0.0",
         "key [key ...]",
         "Lists the members that all sets have",
@@ -39,7 +38,6 @@ pub(crate) const ROWS: &[Spec] = &[
     .keys(1, -1, 1)
     .flags(GROWS)
     .about(
-        Family::Set,
         "1.0.0",
         "destination key [key ...]",
         "Stores the members that all sets have",
@@ -49,7 +47,6 @@ pub(crate) const ROWS: &[Spec] = &[
         .movable_keys(MovableKeys::Counted(1))
         .flags(COSTLY)
         .about(
-            Family::Set,
             "7.0.0",
             "numkeys key [key ...] [LIMIT limit]",
             "Counts the members that all sets have",
@@ -61,7 +58,6 @@ pub(crate) const ROWS: &[Spec] = &[
     .keys(1, -1, 1)
     .flags(COSTLY)
     .about(
-        Family::Set,
         "1.0.0",
         "key [key ...]",
         "Lists the members that any of the sets has",
@@ -74,7 +70,6 @@ pub(crate) const ROWS: &[Spec] = &[
     .keys(1, -1, 1)
     .flags(GROWS)
     .about(
-        Family::Set,
         "1.0.0",
         "destination key [key ...]",
         "Stores the members that any of the sets has",
@@ -86,7 +81,6 @@ pub(crate) const ROWS: &[Spec] = &[
     .keys(1, -1, 1)
     .flags(COSTLY)
     .about(
-        Family::Set,
         "1.0.0",
         "key [key ...]",
         "Lists the members that only the first set has",
@@ -99,13 +93,12 @@ pub(crate) const ROWS: &[Spec] = &[
     .keys(1, -1, 1)
     .flags(GROWS)
     .about(
-        Family::Set,
         "1.0.0",
         "destination key [key ...]",
         "Stores the members that only the first set has",
     )
     .complexity("O(N log N) for N members in all sets"),
-];
+]);
 
 /// An intersection reopens the other sets for each batch of candidates of about this many bytes.
 const BATCH_BYTES: usize = 4096;

@@ -25,24 +25,18 @@ use crate::keyspace::collection::{Collection, Tree};
 use crate::keyspace::{Kind, Txn, View};
 use crate::resp::{Reply, number};
 
-pub(crate) const ROWS: &[Spec] = &[
+pub(crate) const ROWS: &[Spec] = &Family::Set.rows([
     Spec::write("sadd", -3, sadd)
         .access(KeyFlags::ADD)
         .keys(1, 1, 1)
         .flags(GROWS.with(FAST).with(ONE_EDIT))
-        .about(
-            Family::Set,
-            "1.0.0",
-            "key member [member ...]",
-            "Adds members to a set",
-        )
+        .about("1.0.0", "key member [member ...]", "Adds members to a set")
         .complexity("O(log N) per member"),
     Spec::write("srem", -3, srem)
         .access(KeyFlags::TRIM)
         .keys(1, 1, 1)
         .flags(FAST.with(ONE_EDIT))
         .about(
-            Family::Set,
             "1.0.0",
             "key member [member ...]",
             "Removes members from a set",
@@ -53,7 +47,6 @@ pub(crate) const ROWS: &[Spec] = &[
         .keys(1, 2, 1)
         .flags(FAST)
         .about(
-            Family::Set,
             "1.0.0",
             "source destination member",
             "Moves a member to another set",
@@ -63,23 +56,17 @@ pub(crate) const ROWS: &[Spec] = &[
         .access(KeyFlags::INSPECT)
         .keys(1, 1, 1)
         .flags(FAST)
-        .about(Family::Set, "1.0.0", "key", "Counts the members of a set"),
+        .about("1.0.0", "key", "Counts the members of a set"),
     Spec::read("sismember", 3, sismember)
         .access(KeyFlags::INSPECT)
         .keys(1, 1, 1)
         .flags(FAST)
-        .about(
-            Family::Set,
-            "1.0.0",
-            "key member",
-            "Tests whether a set has a member",
-        )
+        .about("1.0.0", "key member", "Tests whether a set has a member")
         .complexity("O(log N)"),
     Spec::read("smismember", -3, smismember)
         .keys(1, 1, 1)
         .flags(FAST)
         .about(
-            Family::Set,
             "6.2.0",
             "key member [member ...]",
             "Tests which of several members a set has",
@@ -87,19 +74,18 @@ pub(crate) const ROWS: &[Spec] = &[
         .complexity("O(log N) per member"),
     range_read!("smembers", 2, smembers)
         .keys(1, 1, 1)
-        .about(Family::Set, "1.0.0", "key", "Lists the members of a set")
+        .about("1.0.0", "key", "Lists the members of a set")
         .complexity("O(N)"),
     streamed_read!("sscan", -3, sscan)
         .keys(1, 1, 1)
         .flags(COSTLY)
         .about(
-            Family::Set,
             "2.8.0",
             "key cursor [MATCH pattern] [COUNT count]",
             "Lists the members of a set in steps",
         )
         .complexity("O(log N + count) per call"),
-];
+]);
 
 /// Redis lists up to this many integers in numeric order, and applications rely on that.
 const ORDERED_INTEGERS_MAX: u64 = 512;

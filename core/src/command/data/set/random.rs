@@ -16,30 +16,24 @@ use crate::keyspace::{Kind, Txn, View};
 use crate::resp::Reply;
 use crate::result_limit::{ResultSize, limits_removal};
 
-pub(crate) const ROWS: &[Spec] = &[
+pub(crate) const ROWS: &[Spec] = &Family::Set.rows([
     Spec::write("spop", -2, spop)
         .access(KeyFlags::POP)
         .keys(1, 1, 1)
         .flags(FAST)
         .check(|args| optional(args, count).map(drop))
-        .about(
-            Family::Set,
-            "1.0.0",
-            "key [count]",
-            "Pops random members from a set",
-        )
+        .about("1.0.0", "key [count]", "Pops random members from a set")
         .complexity("O(log N) per member"),
     streamed_read!("srandmember", -2, srandmember)
         .keys(1, 1, 1)
         .flags(COSTLY)
         .about(
-            Family::Set,
             "1.0.0",
             "key [count]",
             "Picks random members of a set, with repeats if the count is negative",
         )
         .complexity("O(log N) per member"),
-];
+]);
 
 /// A pop that leaves at most one member in this many copies them instead of removing the rest.
 const REBUILD_RATIO: u64 = 8;

@@ -12,18 +12,19 @@ use self::pattern::Pattern;
 use crate::command::args::window::Window;
 use crate::command::args::{integer, syntax_error, take};
 use crate::command::replicated::acl::Categories;
-use crate::command::table::columns::{Family, MovableKeys};
+use crate::command::table::columns::MovableKeys;
 use crate::command::table::flag_sets::{COSTLY, GROWS};
 use crate::command::table::key_flags::KeyFlags;
 use crate::command::{Call, Failure, Flags, Group, Role, Spec};
 use crate::keyspace::collection::{Collection, Tree};
 use crate::keyspace::types::sorted_set::{SortedSet, ordered_bits};
 use crate::keyspace::{Kind, Txn, View};
+use crate::level::DATA_TYPES_LEVEL;
 use crate::resp::Reply;
 use crate::resp::number::Rounded;
 use crate::result_limit::ResultSize;
 
-pub(crate) const ROWS: &[Spec] = &[
+pub(crate) const ROWS: &[Spec] = &Group::Generic.rows([
     Spec::write("sort", -2, sort)
         .categories(Categories::SORTABLE, Categories::KEYSPACE)
         .role(Role::Sort)
@@ -33,8 +34,8 @@ pub(crate) const ROWS: &[Spec] = &[
         .check(|args| Query::parse(args, true).map(drop))
         .flags(GROWS.with(Flags::DANGEROUS))
         .complexity("O(N log N)")
+        .level(DATA_TYPES_LEVEL)
         .about(
-            Family::Released(Group::Generic),
             "1.0.0",
             "key [BY pattern] [LIMIT offset count] [GET pattern [GET pattern ...]] [ASC | \
              DESC] [ALPHA] [STORE destination]",
@@ -46,14 +47,14 @@ pub(crate) const ROWS: &[Spec] = &[
         .keys(1, 1, 1)
         .flags(COSTLY.with(Flags::DANGEROUS).with(Flags::MOVABLE_KEYS))
         .complexity("O(N log N)")
+        .level(DATA_TYPES_LEVEL)
         .about(
-            Family::Released(Group::Generic),
             "7.0.0",
             "key [BY pattern] [LIMIT offset count] [GET pattern [GET pattern ...]] [ASC | \
              DESC] [ALPHA]",
             "Returns the elements of a list, set or sorted set in order",
         ),
-];
+]);
 
 #[derive(Default)]
 struct Query<'a> {

@@ -9,7 +9,7 @@ use crate::keyspace::Txn;
 use crate::keyspace::types::sorted_set::SortedSet;
 use crate::resp::Reply;
 
-pub(crate) const ROWS: &[Spec] = &[
+pub(crate) const ROWS: &[Spec] = &Family::SortedSet.rows([
     Spec::write("zadd", -4, |call, txn| add(call, txn, false))
         .access(KeyFlags::UPDATE)
         .keys(1, 1, 1)
@@ -17,7 +17,6 @@ pub(crate) const ROWS: &[Spec] = &[
         .flags(GROWS.with(FAST).with(ONE_EDIT))
         .complexity("O(log N) for each member")
         .about(
-            Family::SortedSet,
             "1.2.0",
             "key [NX | XX] [GT | LT] [CH] [INCR] score member [score member ...]",
             "Adds members or changes their scores",
@@ -28,12 +27,11 @@ pub(crate) const ROWS: &[Spec] = &[
         .flags(GROWS.with(FAST).with(ONE_EDIT))
         .complexity("O(log N)")
         .about(
-            Family::SortedSet,
             "1.2.0",
             "key increment member",
             "Adds to the score of a member and returns the new score",
         ),
-];
+]);
 
 /// Scores to write, with the conditions for writing them.
 #[derive(Default)]

@@ -21,7 +21,7 @@ use crate::level::{FIRST_LEVEL, REDIS_8_LEVEL, Redis};
 use crate::resp::Reply;
 use crate::result_limit::ResultSize;
 
-pub(crate) const ROWS: &[Spec] = &[
+pub(crate) const ROWS: &[Spec] = &Family::SortedSet.rows([
     Spec::read("zunion", -3, |call, view| {
         list(call, view, Operation::Union)
     })
@@ -31,7 +31,6 @@ pub(crate) const ROWS: &[Spec] = &[
     .flags(COSTLY)
     .complexity("O(N log N) with N members in all inputs")
     .about(
-        Family::SortedSet,
         "6.2.0",
         "numkeys key [key ...] [WEIGHTS weight [weight ...]] [AGGREGATE (SUM | MIN | \
              MAX | COUNT)] [WITHSCORES]",
@@ -46,7 +45,6 @@ pub(crate) const ROWS: &[Spec] = &[
     .flags(COSTLY)
     .complexity("O(K M log N) with K inputs and M members in the smallest")
     .about(
-        Family::SortedSet,
         "6.2.0",
         "numkeys key [key ...] [WEIGHTS weight [weight ...]] [AGGREGATE (SUM | MIN | \
              MAX | COUNT)] [WITHSCORES]",
@@ -60,7 +58,6 @@ pub(crate) const ROWS: &[Spec] = &[
     .flags(COSTLY)
     .complexity("O(N log N) with N members in all inputs")
     .about(
-        Family::SortedSet,
         "6.2.0",
         "numkeys key [key ...] [WITHSCORES]",
         "Returns the members that only the first input has",
@@ -77,7 +74,6 @@ pub(crate) const ROWS: &[Spec] = &[
     .flags(GROWS)
     .complexity("O(N log N) with N members in all inputs")
     .about(
-        Family::SortedSet,
         "2.0.0",
         "destination numkeys key [key ...] [WEIGHTS weight [weight ...]] [AGGREGATE (SUM \
              | MIN | MAX | COUNT)]",
@@ -95,7 +91,6 @@ pub(crate) const ROWS: &[Spec] = &[
     .flags(GROWS)
     .complexity("O(K M log N) with K inputs and M members in the smallest")
     .about(
-        Family::SortedSet,
         "2.0.0",
         "destination numkeys key [key ...] [WEIGHTS weight [weight ...]] [AGGREGATE (SUM \
              | MIN | MAX | COUNT)]",
@@ -111,7 +106,6 @@ pub(crate) const ROWS: &[Spec] = &[
     .flags(GROWS)
     .complexity("O(N log N) with N members in all inputs")
     .about(
-        Family::SortedSet,
         "6.2.0",
         "destination numkeys key [key ...]",
         "Stores the members that only the first input has",
@@ -121,12 +115,11 @@ pub(crate) const ROWS: &[Spec] = &[
         .flags(COSTLY)
         .complexity("O(K M log N) with K inputs and M members in the smallest")
         .about(
-            Family::SortedSet,
             "7.0.0",
             "numkeys key [key ...] [LIMIT limit]",
             "Counts the members that every input has",
         ),
-];
+]);
 
 type Args<'a> = &'a [&'a [u8]];
 

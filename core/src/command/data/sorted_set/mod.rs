@@ -23,33 +23,22 @@ use crate::keyspace::View;
 use crate::keyspace::types::sorted_set::{Scored, SortedSet, decode_score};
 use crate::resp::{Reply, number};
 
-pub(crate) const ROWS: &[Spec] = &[
+pub(crate) const ROWS: &[Spec] = &Family::SortedSet.rows([
     Spec::read("zcard", 2, zcard)
         .access(KeyFlags::INSPECT)
         .keys(1, 1, 1)
         .flags(FAST)
-        .about(
-            Family::SortedSet,
-            "1.2.0",
-            "key",
-            "Returns the number of members",
-        ),
+        .about("1.2.0", "key", "Returns the number of members"),
     Spec::read("zscore", 3, zscore)
         .keys(1, 1, 1)
         .flags(FAST)
         .complexity("O(log N)")
-        .about(
-            Family::SortedSet,
-            "1.2.0",
-            "key member",
-            "Returns the score of a member",
-        ),
+        .about("1.2.0", "key member", "Returns the score of a member"),
     Spec::read("zmscore", -3, zmscore)
         .keys(1, 1, 1)
         .flags(FAST)
         .complexity("O(log N) for each member")
         .about(
-            Family::SortedSet,
             "6.2.0",
             "key member [member ...]",
             "Returns the score of each member",
@@ -59,7 +48,6 @@ pub(crate) const ROWS: &[Spec] = &[
         .flags(FAST)
         .complexity("O(log N)")
         .about(
-            Family::SortedSet,
             "2.0.0",
             "key member [WITHSCORE]",
             "Returns the rank of a member, counted from the lowest score",
@@ -69,7 +57,6 @@ pub(crate) const ROWS: &[Spec] = &[
         .flags(FAST)
         .complexity("O(log N)")
         .about(
-            Family::SortedSet,
             "2.0.0",
             "key member [WITHSCORE]",
             "Returns the rank of a member, counted from the highest score",
@@ -80,7 +67,6 @@ pub(crate) const ROWS: &[Spec] = &[
         .flags(COSTLY)
         .complexity("O(log N) for each member returned")
         .about(
-            Family::SortedSet,
             "6.2.0",
             "key [count [WITHSCORES]]",
             "Returns random members, with repetitions if the count is negative",
@@ -90,12 +76,11 @@ pub(crate) const ROWS: &[Spec] = &[
         .flags(COSTLY)
         .complexity("O(log N + count) for each call")
         .about(
-            Family::SortedSet,
             "2.8.0",
             "key cursor [MATCH pattern] [COUNT count] [NOSCORES]",
             "Returns some members with their scores, and a cursor for the rest",
         ),
-];
+]);
 
 fn zcard(call: &Call<'_>, view: &View<'_>) -> Result<Reply, Failure> {
     Ok(Reply::Int(SortedSet::open(view, call.args[1])?.len() as i64))

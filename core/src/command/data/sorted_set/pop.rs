@@ -14,7 +14,7 @@ use crate::keyspace::types::sorted_set::SortedSet;
 use crate::keyspace::{Kind, Txn};
 use crate::resp::Reply;
 
-pub(crate) const ROWS: &[Spec] = &[
+pub(crate) const ROWS: &[Spec] = &Family::SortedSet.rows([
     Spec::write("zpopmin", -2, |call, txn| zpop(call, txn, End::Min))
         .access(KeyFlags::POP)
         .keys(1, 1, 1)
@@ -23,7 +23,6 @@ pub(crate) const ROWS: &[Spec] = &[
         .flags(FAST)
         .complexity("O(log N) for each member popped")
         .about(
-            Family::SortedSet,
             "5.0.0",
             "key [count]",
             "Removes and returns the members with the lowest scores",
@@ -36,7 +35,6 @@ pub(crate) const ROWS: &[Spec] = &[
         .flags(FAST)
         .complexity("O(log N) for each member popped")
         .about(
-            Family::SortedSet,
             "5.0.0",
             "key [count]",
             "Removes and returns the members with the highest scores",
@@ -49,7 +47,6 @@ pub(crate) const ROWS: &[Spec] = &[
         .flags(FAST.with(NOSCRIPT_IN_7_0))
         .complexity("O(log N)")
         .about(
-            Family::SortedSet,
             "5.0.0",
             "key [key ...] timeout",
             "Pops the lowest member of the first sorted set that exists, or waits for one",
@@ -62,7 +59,6 @@ pub(crate) const ROWS: &[Spec] = &[
         .flags(FAST.with(NOSCRIPT_IN_7_0))
         .complexity("O(log N)")
         .about(
-            Family::SortedSet,
             "5.0.0",
             "key [key ...] timeout",
             "Pops the highest member of the first sorted set that exists, or waits for one",
@@ -73,7 +69,6 @@ pub(crate) const ROWS: &[Spec] = &[
         .check(|args| MultiPop::parse(args, End::parse).map(drop))
         .complexity("O(log N) for each member popped")
         .about(
-            Family::SortedSet,
             "7.0.0",
             "numkeys key [key ...] (MIN | MAX) [COUNT count]",
             "Pops members from the first sorted set that exists",
@@ -85,12 +80,11 @@ pub(crate) const ROWS: &[Spec] = &[
         .check(|args| MultiPop::parse_blocking(args, End::parse).map(drop))
         .complexity("O(log N) for each member popped")
         .about(
-            Family::SortedSet,
             "7.0.0",
             "timeout numkeys key [key ...] (MIN | MAX) [COUNT count]",
             "Pops members from the first sorted set that exists, or waits for one",
         ),
-];
+]);
 
 #[derive(Clone, Copy)]
 enum End {

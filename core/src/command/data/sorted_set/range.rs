@@ -17,7 +17,7 @@ use crate::keyspace::{Txn, View};
 use crate::resp::Reply;
 use crate::result_limit::ResultSize;
 
-pub(crate) const ROWS: &[Spec] = &[
+pub(crate) const ROWS: &[Spec] = &Family::SortedSet.rows([
     range_read!("zrange", -4, |call, view, reply| range(
         call,
         view,
@@ -28,7 +28,6 @@ pub(crate) const ROWS: &[Spec] = &[
     .shape(Shape::FlatPairs)
     .complexity("O(log N + M) with M members returned")
     .about(
-        Family::SortedSet,
         "1.2.0",
         "key start stop [BYSCORE | BYLEX] [REV] [LIMIT offset count] [WITHSCORES]",
         "Returns the members between two ranks, scores or names",
@@ -40,7 +39,6 @@ pub(crate) const ROWS: &[Spec] = &[
     .shape(Shape::FlatPairs)
     .complexity("O(log N + M) with M members returned")
     .about(
-        Family::SortedSet,
         "1.2.0",
         "key start stop [WITHSCORES]",
         "Returns the members between two ranks, counted from the highest score",
@@ -52,7 +50,6 @@ pub(crate) const ROWS: &[Spec] = &[
     .shape(Shape::FlatPairs)
     .complexity("O(log N + M) with M members returned")
     .about(
-        Family::SortedSet,
         "1.0.5",
         "key min max [WITHSCORES] [LIMIT offset count]",
         "Returns the members between two scores",
@@ -64,7 +61,6 @@ pub(crate) const ROWS: &[Spec] = &[
     .shape(Shape::FlatPairs)
     .complexity("O(log N + M) with M members returned")
     .about(
-        Family::SortedSet,
         "2.2.0",
         "key max min [WITHSCORES] [LIMIT offset count]",
         "Returns the members between two scores, highest first",
@@ -75,7 +71,6 @@ pub(crate) const ROWS: &[Spec] = &[
     .keys(1, 1, 1)
     .complexity("O(log N + M) with M members returned")
     .about(
-        Family::SortedSet,
         "2.8.9",
         "key min max [LIMIT offset count]",
         "Returns the members between two names",
@@ -86,7 +81,6 @@ pub(crate) const ROWS: &[Spec] = &[
     .keys(1, 1, 1)
     .complexity("O(log N + M) with M members returned")
     .about(
-        Family::SortedSet,
         "2.8.9",
         "key max min [LIMIT offset count]",
         "Returns the members between two names, last first",
@@ -98,7 +92,6 @@ pub(crate) const ROWS: &[Spec] = &[
         .flags(GROWS)
         .complexity("O(log N + M log M) with M members stored")
         .about(
-            Family::SortedSet,
             "6.2.0",
             "destination source min max [BYSCORE | BYLEX] [REV] [LIMIT offset count]",
             "Stores the members between two ranks, scores or names",
@@ -108,7 +101,6 @@ pub(crate) const ROWS: &[Spec] = &[
         .flags(FAST)
         .complexity("O(log N)")
         .about(
-            Family::SortedSet,
             "2.0.0",
             "key min max",
             "Counts the members between two scores",
@@ -118,12 +110,11 @@ pub(crate) const ROWS: &[Spec] = &[
         .flags(FAST)
         .complexity("O(log N)")
         .about(
-            Family::SortedSet,
             "2.8.9",
             "key min max",
             "Counts the members between two names",
         ),
-];
+]);
 
 /// What a command's name decides, so that its options cannot.
 #[derive(Clone, Copy, PartialEq, Eq)]

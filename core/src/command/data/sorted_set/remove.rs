@@ -14,14 +14,13 @@ use crate::keyspace::types::sorted_set::SortedSet;
 use crate::resp::Reply;
 use crate::result_limit::ResultSize;
 
-pub(crate) const ROWS: &[Spec] = &[
+pub(crate) const ROWS: &[Spec] = &Family::SortedSet.rows([
     Spec::write("zrem", -3, zrem)
         .access(KeyFlags::TRIM)
         .keys(1, 1, 1)
         .flags(FAST.with(ONE_EDIT))
         .complexity("O(log N) for each member")
         .about(
-            Family::SortedSet,
             "1.2.0",
             "key member [member ...]",
             "Removes members and returns how many there were",
@@ -34,7 +33,6 @@ pub(crate) const ROWS: &[Spec] = &[
     .check(|args| interval(args, By::Rank).map(drop))
     .complexity("O(M log N) with M members removed")
     .about(
-        Family::SortedSet,
         "2.0.0",
         "key start stop",
         "Removes the members between two ranks",
@@ -47,7 +45,6 @@ pub(crate) const ROWS: &[Spec] = &[
     .check(|args| interval(args, By::Score).map(drop))
     .complexity("O(M log N) with M members removed")
     .about(
-        Family::SortedSet,
         "1.2.0",
         "key min max",
         "Removes the members between two scores",
@@ -58,12 +55,11 @@ pub(crate) const ROWS: &[Spec] = &[
         .check(|args| interval(args, By::Lex).map(drop))
         .complexity("O(M log N) with M members removed")
         .about(
-            Family::SortedSet,
             "2.8.9",
             "key min max",
             "Removes the members between two names",
         ),
-];
+]);
 
 /// Up to this many members are always removed in place, which leaves no garbage to collect.
 const IN_PLACE_MAX: u64 = 1024;

@@ -14,14 +14,13 @@ use crate::keyspace::types::stream::{Id, Pending, increment};
 use crate::resp::Reply;
 use crate::result_limit::RESULT_ELEMENTS_MAX;
 
-pub(crate) const ROWS: &[Spec] = &[
+pub(crate) const ROWS: &[Spec] = &Family::Stream.rows([
     Spec::write("xclaim", -6, xclaim)
         .access(KeyFlags::UPDATE)
         .keys(1, 1, 1)
         .flags(FAST)
         .complexity("O(log N) per id, with N entries")
         .about(
-            Family::Stream,
             "5.0.0",
             "key group consumer min-idle-time id [id ...] [IDLE milliseconds] \
              [TIME unix-time-milliseconds] [RETRYCOUNT count] [FORCE] [JUSTID] [LASTID id]",
@@ -34,12 +33,11 @@ pub(crate) const ROWS: &[Spec] = &[
         .check(|args| AutoClaim::parse(args).map(drop))
         .complexity("O(M log N) with N entries and a count of M")
         .about(
-            Family::Stream,
             "6.2.0",
             "key group consumer min-idle-time start-id [COUNT count] [JUSTID]",
             "Scans the pending entries and transfers idle ones to a consumer",
         ),
-];
+]);
 
 /// XAUTOCLAIM's default and greatest COUNT, as in Redis.
 const DEFAULT_COUNT: u64 = 100;

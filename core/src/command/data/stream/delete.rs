@@ -11,16 +11,14 @@ use crate::keyspace::types::stream::Stream;
 use crate::level::REDIS_8_LEVEL;
 use crate::resp::Reply;
 
-pub(crate) const ROWS: &[Spec] = &[
+pub(crate) const ROWS: &[Spec] = &Family::Stream.rows([
     Spec::write("xdelex", -5, |call, txn| delete(call, txn, None))
         .level(REDIS_8_LEVEL)
         .access(KeyFlags::TRIM)
         .keys(1, 1, 1)
         .flags(FAST)
         .complexity("O(G log N) per id, with N entries and G groups")
-        .about(
-            Family::Stream,
-            "8.2.0",
+        .about("8.2.0",
             "key [KEEPREF | DELREF | ACKED] IDS numids id [id ...]",
             "Deletes entries; DELREF also from all pending lists, ACKED only if no group needs them",
         ),
@@ -30,13 +28,11 @@ pub(crate) const ROWS: &[Spec] = &[
         .keys(1, 1, 1)
         .flags(FAST)
         .complexity("O(G log N) per id, with N entries and G groups")
-        .about(
-            Family::Stream,
-            "8.2.0",
+        .about("8.2.0",
             "key group [KEEPREF | DELREF | ACKED] IDS numids id [id ...]",
             "Acknowledges entries, and deletes them as XDELEX does",
         ),
-];
+]);
 
 // The replies for one id.
 const NOT_FOUND: i64 = -1;

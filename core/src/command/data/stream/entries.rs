@@ -17,7 +17,7 @@ use crate::keyspace::{Txn, View};
 use crate::level::{FIRST_LEVEL, REDIS_8_LEVEL, Redis};
 use crate::resp::Reply;
 
-pub(crate) const ROWS: &[Spec] = &[
+pub(crate) const ROWS: &[Spec] = &Family::Stream.rows([
     Spec::write("xadd", -5, xadd)
         .level_by(xadd_level)
         .access(KeyFlags::UPDATE)
@@ -26,7 +26,6 @@ pub(crate) const ROWS: &[Spec] = &[
         .check(|args| Add::parse(args, false).map(drop))
         .complexity("O(log N + M) with N entries and M trimmed")
         .about(
-            Family::Stream,
             "5.0.0",
             "key [NOMKSTREAM] [KEEPREF | DELREF | ACKED] [IDMPAUTO producer | \
              IDMP producer idempotent-id] [(MAXLEN | MINID) [= | ~] threshold [LIMIT count]] \
@@ -45,7 +44,6 @@ pub(crate) const ROWS: &[Spec] = &[
         .check(|args| parse_xtrim(args).map(drop))
         .complexity("O(log N + M) with N entries and M trimmed")
         .about(
-            Family::Stream,
             "5.0.0",
             "key (MAXLEN | MINID) [= | ~] threshold [LIMIT count] [KEEPREF | DELREF | ACKED]",
             "Removes the oldest entries of a stream",
@@ -55,29 +53,18 @@ pub(crate) const ROWS: &[Spec] = &[
         .keys(1, 1, 1)
         .flags(FAST)
         .complexity("O(log N) per id, with N entries")
-        .about(
-            Family::Stream,
-            "5.0.0",
-            "key id [id ...]",
-            "Deletes entries from a stream",
-        ),
+        .about("5.0.0", "key id [id ...]", "Deletes entries from a stream"),
     Spec::read("xlen", 2, xlen)
         .access(KeyFlags::INSPECT)
         .keys(1, 1, 1)
         .flags(FAST)
-        .about(
-            Family::Stream,
-            "5.0.0",
-            "key",
-            "Returns the number of entries in a stream",
-        ),
+        .about("5.0.0", "key", "Returns the number of entries in a stream"),
     range_read!("xrange", -4, |call, view, reply| range(
         call, view, reply, false
     ))
     .keys(1, 1, 1)
     .complexity("O(log N + M) with N entries and M returned")
     .about(
-        Family::Stream,
         "5.0.0",
         "key start-id end-id [COUNT count]",
         "Returns the entries between two ids",
@@ -88,7 +75,6 @@ pub(crate) const ROWS: &[Spec] = &[
     .keys(1, 1, 1)
     .complexity("O(log N + M) with N entries and M returned")
     .about(
-        Family::Stream,
         "5.0.0",
         "key end-id start-id [COUNT count]",
         "Returns the entries between two ids, newest first",
@@ -100,12 +86,11 @@ pub(crate) const ROWS: &[Spec] = &[
         .check(|args| SetId::parse(args).map(drop))
         .complexity("O(log N) with N entries")
         .about(
-            Family::Stream,
             "5.0.0",
             "key last-id [ENTRIESADDED count] [MAXDELETEDID id]",
             "Sets the last generated id and the counters of a stream",
         ),
-];
+]);
 
 /// The arguments of XADD.
 struct Add<'a> {

@@ -12,14 +12,13 @@ use crate::keyspace::types::stream::{Consumer, Group, NAME_BYTES_MAX, Stream};
 use crate::resp::Reply;
 use crate::result_limit::{ResultSize, limits_removal};
 
-pub(crate) const ROWS: &[Spec] = &[container::row("xgroup", XGROUP).about(
-    Family::Stream,
+pub(crate) const ROWS: &[Spec] = &Family::Stream.rows([container::row("xgroup", XGROUP).about(
     "5.0.0",
     "",
     "Commands that manage consumer groups",
-)];
+)]);
 
-const XGROUP: &[Spec] = &[
+const XGROUP: &[Spec] = &Family::Stream.rows([
     Spec::write("xgroup|create", -5, create)
         .access(KeyFlags::ADD)
         .keys(2, 2, 1)
@@ -27,7 +26,6 @@ const XGROUP: &[Spec] = &[
         .check(|args| Options::parse(args).map(drop))
         .complexity("O(log N) with N groups")
         .about(
-            Family::Stream,
             "5.0.0",
             "key group id [MKSTREAM] [ENTRIESREAD count]",
             "Creates a group that reads the entries after an id, or new ones for $",
@@ -37,18 +35,12 @@ const XGROUP: &[Spec] = &[
         .keys(2, 2, 1)
         .flags(GROWS)
         .complexity("O(log N) with N consumers")
-        .about(
-            Family::Stream,
-            "6.2.0",
-            "key group consumer",
-            "Adds a consumer to a group",
-        ),
+        .about("6.2.0", "key group consumer", "Adds a consumer to a group"),
     Spec::write("xgroup|delconsumer", 5, delete_consumer)
         .access(KeyFlags::TRIM)
         .keys(2, 2, 1)
         .complexity("O(M log N) with N pending entries and M removed")
         .about(
-            Family::Stream,
             "5.0.0",
             "key group consumer",
             "Removes a consumer and its pending entries",
@@ -58,7 +50,6 @@ const XGROUP: &[Spec] = &[
         .keys(2, 2, 1)
         .complexity("O(N) with N consumers and pending entries in the group")
         .about(
-            Family::Stream,
             "5.0.0",
             "key group",
             "Removes a group with its consumers and pending entries",
@@ -69,13 +60,12 @@ const XGROUP: &[Spec] = &[
         .check(|args| Options::parse(args).map(drop))
         .complexity("O(log N) with N groups")
         .about(
-            Family::Stream,
             "5.0.0",
             "key group id [ENTRIESREAD count]",
             "Sets the id after which a group reads",
         ),
-    container::family_help("xgroup|help", Family::Stream, "5.0.0"),
-];
+    container::help("xgroup|help", "5.0.0"),
+]);
 
 /// The options of CREATE and SETID.
 #[derive(Default)]

@@ -16,7 +16,7 @@ use crate::keyspace::types::stream::{Deduplication, Token};
 use crate::level::REDIS_8_LEVEL;
 use crate::resp::Reply;
 
-pub(crate) const ROWS: &[Spec] = &[
+pub(crate) const ROWS: &[Spec] = &Family::Stream.rows([
     Spec::write("xcfgset", -2, xcfgset)
         .level(REDIS_8_LEVEL)
         .access(KeyFlags::UPDATE)
@@ -24,7 +24,6 @@ pub(crate) const ROWS: &[Spec] = &[
         .flags(FAST)
         .complexity("O(N) with N idempotent ids forgotten")
         .about(
-            Family::Stream,
             "8.6.0",
             "key [IDMP-DURATION seconds] [IDMP-MAXSIZE count]",
             "Sets how long and how many idempotent ids of XADD are kept; a change forgets them",
@@ -36,12 +35,11 @@ pub(crate) const ROWS: &[Spec] = &[
         .flags(GROWS.with(FAST))
         .complexity("O(log N) with N idempotent ids")
         .about(
-            Family::Stream,
             "8.6.2",
             "key producer idempotent-id id",
             "Gives an existing entry an idempotent id, as Redis's append-only file does",
         ),
-];
+]);
 
 /// The IDMP or IDMPAUTO option of XADD.
 #[derive(Clone, Copy)]

@@ -12,46 +12,34 @@ use crate::keyspace::types::stream::{Group, Stream};
 use crate::level::Redis;
 use crate::resp::Reply;
 
-pub(crate) const ROWS: &[Spec] = &[container::row("xinfo", XINFO).about(
-    Family::Stream,
+pub(crate) const ROWS: &[Spec] = &Family::Stream.rows([container::row("xinfo", XINFO).about(
     "5.0.0",
     "",
     "Commands that inspect streams",
-)];
+)]);
 
-const XINFO: &[Spec] = &[
+const XINFO: &[Spec] = &Family::Stream.rows([
     Spec::read("xinfo|consumers", 4, consumers)
         .keys(2, 2, 1)
         .flags(COSTLY)
         .complexity("O(log N) per consumer, with N pending entries")
-        .about(
-            Family::Stream,
-            "5.0.0",
-            "key group",
-            "Lists the consumers of a group",
-        ),
+        .about("5.0.0", "key group", "Lists the consumers of a group"),
     Spec::read("xinfo|groups", 3, groups)
         .keys(2, 2, 1)
         .flags(COSTLY)
         .complexity("O(log N) per group, with N entries")
-        .about(
-            Family::Stream,
-            "5.0.0",
-            "key",
-            "Lists the groups of a stream",
-        ),
+        .about("5.0.0", "key", "Lists the groups of a stream"),
     Spec::read("xinfo|stream", -3, stream)
         .keys(2, 2, 1)
         .flags(COSTLY)
         .complexity("O(log N) per item returned, with N entries")
         .about(
-            Family::Stream,
             "5.0.0",
             "key [FULL [COUNT count]]",
             "Describes a stream; FULL adds entries, groups and consumers",
         ),
-    container::family_help("xinfo|help", Family::Stream, "5.0.0"),
-];
+    container::help("xinfo|help", "5.0.0"),
+]);
 
 /// The length of FULL's lists of entries without COUNT.
 const DEFAULT_COUNT: usize = 10;

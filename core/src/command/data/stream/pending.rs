@@ -14,14 +14,13 @@ use crate::keyspace::types::stream::{Id, Pending, Stream};
 use crate::keyspace::{Txn, View};
 use crate::resp::Reply;
 
-pub(crate) const ROWS: &[Spec] = &[
+pub(crate) const ROWS: &[Spec] = &Family::Stream.rows([
     Spec::write("xack", -4, xack)
         .access(KeyFlags::UPDATE)
         .keys(1, 1, 1)
         .flags(FAST)
         .complexity("O(log N) per id, with N pending entries")
         .about(
-            Family::Stream,
             "5.0.0",
             "key group id [id ...]",
             "Acknowledges entries, so that they are no longer pending",
@@ -31,12 +30,11 @@ pub(crate) const ROWS: &[Spec] = &[
         .flags(COSTLY)
         .complexity("O(M log N) with N pending entries and M entries or consumers visited")
         .about(
-            Family::Stream,
             "5.0.0",
             "key group [[IDLE milliseconds] start-id end-id count [consumer]]",
             "Summarizes or lists the pending entries of a group",
         ),
-];
+]);
 
 fn xack(call: &Call<'_>, txn: &mut Txn<'_>) -> Answer {
     let (key, group) = (call.args[1], call.args[2]);

@@ -21,7 +21,7 @@ use crate::keyspace::{Txn, View};
 use crate::level::{FIRST_LEVEL, REDIS_8_LEVEL, Redis};
 use crate::resp::{Reply, number};
 
-pub(crate) const ROWS: &[Spec] = &[
+pub(crate) const ROWS: &[Spec] = &Family::Stream.rows([
     Spec::read("xread", -4, xread)
         .streamed(write_unread)
         .blocks(Form::Read)
@@ -31,7 +31,6 @@ pub(crate) const ROWS: &[Spec] = &[
         .check(|args| Request::parse(args).map(drop))
         .complexity("O(log N + M) per stream, with N entries and M returned")
         .about(
-            Family::Stream,
             "5.0.0",
             "[COUNT count] [BLOCK milliseconds] STREAMS key [key ...] id [id ...]",
             "Returns the entries after an id from each stream, or waits for some",
@@ -45,13 +44,12 @@ pub(crate) const ROWS: &[Spec] = &[
         .check(|args| Request::parse(args)?.names().map(drop))
         .complexity("O(M log N) per stream, with N entries and M returned")
         .about(
-            Family::Stream,
             "5.0.0",
             "GROUP group consumer [COUNT count] [BLOCK milliseconds] [CLAIM min-idle-time] \
              [NOACK] STREAMS key [key ...] id [id ...]",
             "Delivers new, pending or idle entries to a consumer, or waits for some",
         ),
-];
+]);
 
 /// The timeout of an XREAD or XREADGROUP: `None` without BLOCK or if the options are invalid, and
 /// `Some(None)` to wait for ever.

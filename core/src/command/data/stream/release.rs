@@ -12,18 +12,17 @@ use crate::level::REDIS_8_LEVEL;
 use crate::resp::Reply;
 use crate::result_limit::ResultSize;
 
-pub(crate) const ROWS: &[Spec] = &[Spec::write("xnack", -7, xnack)
+pub(crate) const ROWS: &[Spec] = &Family::Stream.rows([Spec::write("xnack", -7, xnack)
     .level(REDIS_8_LEVEL)
     .access(KeyFlags::UPDATE)
     .keys(1, 1, 1)
     .flags(FAST)
     .complexity("O(log N) per id, with N pending entries")
     .about(
-        Family::Stream,
         "8.8.0",
         "key group (SILENT | FAIL | FATAL) IDS numids id [id ...] [RETRYCOUNT count] [FORCE]",
         "Releases pending entries, so that any consumer can claim them at once",
-    )];
+    )]);
 
 /// The arguments of XNACK after the group.
 pub(in crate::command) struct Release {

@@ -4,7 +4,6 @@ use super::long_double::LongDouble;
 use super::{Answer, read_string};
 use crate::command::args::{Deadline, Unit, deadline, error, integer, syntax_error, take};
 use crate::command::data::key::expire;
-use crate::command::table::columns::Family;
 use crate::command::table::flag_sets::{FAST, GROWS};
 use crate::command::{Call, Group, Spec};
 use crate::keyspace::{Expire, Txn};
@@ -16,8 +15,8 @@ pub(crate) const ROWS: &[Spec] = &[Spec::write("increx", -2, increx)
     .keys(1, 1, 1)
     .flags(GROWS.with(FAST))
     .check(|args| Options::parse(args).map(drop))
-    .about(
-        Family::Released(Group::String),
+    .docs(
+        Group::String,
         "8.8.0",
         "key [BYINT increment | BYFLOAT increment] [LBOUND lower] [UBOUND upper] [SATURATE] \
          [EX seconds | PX milliseconds | EXAT unix-time-seconds | PXAT unix-time-milliseconds | \

@@ -7,22 +7,20 @@ use xxhash_rust::xxh3::Xxh3;
 
 use super::Answer;
 use crate::command::args::{error, is_word, wrong_arity_of};
-use crate::command::table::columns::Family;
 use crate::command::table::flag_sets::FAST;
 use crate::command::table::key_flags::KeyFlags;
 use crate::command::{Call, Failure, Flags, Group, Spec};
 use crate::keyspace::{Kind, Txn, View};
-use crate::level::REDIS_8_LEVEL;
+use crate::level::{DATA_TYPES_LEVEL, REDIS_8_LEVEL};
 use crate::resp::Reply;
 
-pub(crate) const ROWS: &[Spec] = &[
+pub(crate) const ROWS: &[Spec] = &Group::String.rows([
     Spec::read("digest", 2, digest)
         .level(REDIS_8_LEVEL)
         .keys(1, 1, 1)
         .flags(FAST)
         .complexity("O(N) with N bytes of value")
         .about(
-            Family::Released(Group::String),
             "8.4.0",
             "key",
             "Returns the XXH3 hash of a value, for IFDEQ and IFDNE",
@@ -38,7 +36,6 @@ pub(crate) const ROWS: &[Spec] = &[
         .flags(FAST)
         .complexity("O(N) with N bytes compared")
         .about(
-            Family::Released(Group::String),
             "8.4.0",
             "key [IFEQ expected | IFNE other | IFDEQ digest | IFDNE other-digest]",
             "Deletes a key, with an optional condition on its value or digest",
@@ -47,13 +44,13 @@ pub(crate) const ROWS: &[Spec] = &[
         .access(KeyFlags::POP)
         .keys(1, 1, 1)
         .flags(FAST.with(Flags::FROM_VALKEY))
+        .level(DATA_TYPES_LEVEL)
         .about(
-            Family::Released(Group::String),
             "9.0.0",
             "key expected",
             "Deletes a key if it has the expected value",
         ),
-];
+]);
 
 const DIGEST_DIGITS: usize = 16;
 

@@ -8,31 +8,20 @@ use crate::command::{Answer, Call, Group, Spec};
 use crate::keyspace::{Expire, Txn};
 use crate::resp::Reply;
 
-pub(crate) const ROWS: &[Spec] = &[
+pub(crate) const ROWS: &[Spec] = &Group::String.rows([
     Spec::write("incr", 2, |call, txn| add(txn, call.args[1], 1))
         .keys(1, 1, 1)
         .flags(GROWS.with(FAST))
-        .docs(
-            Group::String,
-            "1.0.0",
-            "key",
-            "Increments an integer by one",
-        ),
+        .about("1.0.0", "key", "Increments an integer by one"),
     Spec::write("decr", 2, |call, txn| add(txn, call.args[1], -1))
         .keys(1, 1, 1)
         .flags(GROWS.with(FAST))
-        .docs(
-            Group::String,
-            "1.0.0",
-            "key",
-            "Decrements an integer by one",
-        ),
+        .about("1.0.0", "key", "Decrements an integer by one"),
     Spec::write("incrby", 3, incrby)
         .keys(1, 1, 1)
         .flags(GROWS.with(FAST))
         .check(|args| integer(args[2]).map(drop))
-        .docs(
-            Group::String,
+        .about(
             "1.0.0",
             "key increment",
             "Increments an integer by a number",
@@ -41,8 +30,7 @@ pub(crate) const ROWS: &[Spec] = &[
         .keys(1, 1, 1)
         .flags(GROWS.with(FAST))
         .check(|args| decrement(args[2]).map(drop))
-        .docs(
-            Group::String,
+        .about(
             "1.0.0",
             "key decrement",
             "Decrements an integer by a number",
@@ -50,13 +38,12 @@ pub(crate) const ROWS: &[Spec] = &[
     Spec::write("incrbyfloat", 3, incrbyfloat)
         .keys(1, 1, 1)
         .flags(GROWS.with(FAST))
-        .docs(
-            Group::String,
+        .about(
             "2.6.0",
             "key increment",
             "Increments a floating-point value by a number",
         ),
-];
+]);
 
 fn incrby(call: &Call<'_>, txn: &mut Txn<'_>) -> Answer {
     add(txn, call.args[1], integer(call.args[2])?)

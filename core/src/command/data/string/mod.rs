@@ -15,29 +15,29 @@ use self::options::{Condition, SetOptions, expiry_option};
 use crate::command::args::{Unit, deadline, error, integer, is_word, pairs, syntax_error};
 use crate::command::data::key::expire;
 use crate::command::reply::range_reply::{RangeReply, Written, streamed_read};
-use crate::command::table::columns::{Family, MovableKeys};
+use crate::command::table::columns::MovableKeys;
 use crate::command::table::flag_sets::{FAST, GROWS};
 use crate::command::table::key_flags::KeyFlags;
 use crate::command::{Answer, Call, Failure, Flags, Group, Role, Spec};
 use crate::keyspace;
 use crate::keyspace::{Expire, Txn, View};
+use crate::level::DATA_TYPES_LEVEL;
 use crate::resp::Reply;
 
-pub(crate) const ROWS: &[Spec] = &[
+pub(crate) const ROWS: &[Spec] = &Group::String.rows([
     Spec::read("get", 2, get)
         .streamed(write_value)
         .role(Role::Get)
         .keys(1, 1, 1)
         .flags(FAST)
-        .docs(Group::String, "1.0.0", "key", "Returns the value of a key"),
+        .about("1.0.0", "key", "Returns the value of a key"),
     Spec::write("set", -3, set)
         .level_by(options::set_level)
         .access_by(set_access)
         .keys(1, 1, 1)
         .flags(GROWS)
         .check(check_set)
-        .docs(
-            Group::String,
+        .about(
             "1.0.0",
             "key value [NX | XX | IFEQ expected | IFNE other | IFDEQ digest | IFDNE other-digest] \
              [GET] [EX seconds | PX milliseconds | EXAT unix-time-seconds | \
@@ -48,8 +48,7 @@ pub(crate) const ROWS: &[Spec] = &[
         .access(KeyFlags::CREATE)
         .keys(1, 1, 1)
         .flags(GROWS.with(FAST))
-        .docs(
-            Group::String,
+        .about(
             "1.0.0",
             "key value",
             "Sets the value of a key that does not exist",
@@ -59,8 +58,7 @@ pub(crate) const ROWS: &[Spec] = &[
         .keys(1, 1, 1)
         .flags(GROWS)
         .check(|args| deadline(args[2], Unit::Ex, "setex").map(drop))
-        .docs(
-            Group::String,
+        .about(
             "2.0.0",
             "key seconds value",
             "Sets the value of a key with an expiry in seconds",
@@ -70,8 +68,7 @@ pub(crate) const ROWS: &[Spec] = &[
         .keys(1, 1, 1)
         .flags(GROWS)
         .check(|args| deadline(args[2], Unit::Px, "psetex").map(drop))
-        .docs(
-            Group::String,
+        .about(
             "2.6.0",
             "key milliseconds value",
             "Sets the value of a key with an expiry in milliseconds",
@@ -79,8 +76,7 @@ pub(crate) const ROWS: &[Spec] = &[
     Spec::write("getset", 3, getset)
         .keys(1, 1, 1)
         .flags(GROWS.with(FAST))
-        .docs(
-            Group::String,
+        .about(
             "1.0.0",
             "key value",
             "Sets the value of a key and returns the previous value",
@@ -89,8 +85,7 @@ pub(crate) const ROWS: &[Spec] = &[
         .keys(1, 1, 1)
         .flags(FAST)
         .check(|args| GetexOption::parse(args).map(drop))
-        .docs(
-            Group::String,
+        .about(
             "6.2.0",
             "key [EX seconds | PX milliseconds | EXAT unix-time-seconds | \
              PXAT unix-time-milliseconds | PERSIST]",
@@ -100,18 +95,12 @@ pub(crate) const ROWS: &[Spec] = &[
         .access(KeyFlags::POP)
         .keys(1, 1, 1)
         .flags(FAST)
-        .docs(
-            Group::String,
-            "6.2.0",
-            "key",
-            "Returns the value of a key and deletes it",
-        ),
+        .about("6.2.0", "key", "Returns the value of a key and deletes it"),
     streamed_read!("mget", -2, mget)
         .keys(1, -1, 1)
         .flags(FAST)
         .complexity("O(N) with N keys")
-        .docs(
-            Group::String,
+        .about(
             "1.0.0",
             "key [key ...]",
             "Returns the values of several keys",
@@ -122,8 +111,7 @@ pub(crate) const ROWS: &[Spec] = &[
         .flags(GROWS)
         .check(|args| pairs(args, 1).map(drop))
         .complexity("O(N) with N keys")
-        .docs(
-            Group::String,
+        .about(
             "1.0.1",
             "key value [key value ...]",
             "Sets the values of several keys at once",
@@ -134,8 +122,7 @@ pub(crate) const ROWS: &[Spec] = &[
         .flags(GROWS)
         .check(|args| pairs(args, 1).map(drop))
         .complexity("O(N) with N keys")
-        .docs(
-            Group::String,
+        .about(
             "1.0.1",
             "key value [key value ...]",
             "Sets the values of several keys at once if none of them exists",
@@ -146,14 +133,14 @@ pub(crate) const ROWS: &[Spec] = &[
         .flags(GROWS.with(Flags::FROM_VALKEY))
         .check(|args| parse_msetex(args).map(drop))
         .complexity("O(N) with N keys")
+        .level(DATA_TYPES_LEVEL)
         .about(
-            Family::Released(Group::String),
             "9.1.0",
             "numkeys key value [key value ...] [NX | XX] [EX seconds | PX milliseconds | \
              EXAT unix-time-seconds | PXAT unix-time-milliseconds | KEEPTTL]",
             "Sets the values of several keys at once, with an optional condition and expiry",
         ),
-];
+]);
 
 /// The value of a key as a reply.
 fn bulk_of(view: &View<'_>, key: &[u8]) -> Answer {

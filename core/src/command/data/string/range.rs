@@ -10,24 +10,18 @@ use crate::command::{Answer, Call, Group, Spec, args};
 use crate::keyspace::{Txn, View};
 use crate::resp::Reply;
 
-pub(crate) const ROWS: &[Spec] = &[
+pub(crate) const ROWS: &[Spec] = &Group::String.rows([
     Spec::write("append", 3, append)
         .access(KeyFlags::ADD)
         .keys(1, 1, 1)
         .flags(GROWS.with(FAST))
         .complexity("O(N) with N bytes written")
-        .docs(
-            Group::String,
-            "2.0.0",
-            "key value",
-            "Appends to the value of a key",
-        ),
+        .about("2.0.0", "key value", "Appends to the value of a key"),
     Spec::read("strlen", 2, strlen)
         .access(KeyFlags::INSPECT)
         .keys(1, 1, 1)
         .flags(FAST)
-        .docs(
-            Group::String,
+        .about(
             "2.2.0",
             "key",
             "Returns the length of a key's value in bytes",
@@ -36,18 +30,12 @@ pub(crate) const ROWS: &[Spec] = &[
         .keys(1, 1, 1)
         .check(check_getrange)
         .complexity("O(N) with N bytes of the reply")
-        .docs(
-            Group::String,
-            "2.4.0",
-            "key start end",
-            "Returns a part of a key's value",
-        ),
+        .about("2.4.0", "key start end", "Returns a part of a key's value"),
     streamed_read!("substr", 4, getrange)
         .keys(1, 1, 1)
         .check(check_getrange)
         .complexity("O(N) with N bytes of the reply")
-        .docs(
-            Group::String,
+        .about(
             "1.0.0",
             "key start end",
             "Returns a part of a key's value, as GETRANGE does",
@@ -58,13 +46,12 @@ pub(crate) const ROWS: &[Spec] = &[
         .flags(GROWS)
         .check(|args| offset(args[2]).map(drop))
         .complexity("O(N) with N bytes written")
-        .docs(
-            Group::String,
+        .about(
             "2.2.0",
             "key offset value",
             "Overwrites part of a key's value, padding it with zeros if needed",
         ),
-];
+]);
 
 fn strlen(call: &Call<'_>, view: &View<'_>) -> Answer {
     let length = view.string_len(call.args[1])?;

@@ -46,9 +46,8 @@ pub(crate) const ROWS: &[Spec] = &[container::row("acl", ACL).flags(Flags::NODE_
 
 const ANYONE: Flags = ALWAYS.with(NOSCRIPT);
 
-const ACL: &[Spec] = &[
-    Spec::session("acl|cat", -2, cat).flags(ANYONE).docs(
-        Group::Server,
+const ACL: &[Spec] = &Group::Server.rows([
+    Spec::session("acl|cat", -2, cat).flags(ANYONE).about(
         "6.0.0",
         "[category]",
         "Lists the categories, or the commands of one",
@@ -60,24 +59,21 @@ const ACL: &[Spec] = &[
     .flags(ADMIN.with(Flags::NEEDS_QUORUM))
     .level(OPERATIONS_LEVEL)
     .complexity("O(N) with N users")
-    .docs(
-        Group::Server,
+    .about(
         "6.0.0",
         "username [username ...]",
         "Deletes users and closes their connections on all nodes",
     ),
     Spec::node("acl|dryrun", -4, parse_dry_run)
         .flags(ADMIN)
-        .docs(
-            Group::Server,
+        .about(
             "7.0.0",
             "username command [arg [arg ...]]",
             "Reports whether a user may run a command",
         ),
     Spec::node("acl|genpass", -2, parse_genpass)
         .flags(ANYONE)
-        .docs(
-            Group::Server,
+        .about(
             "6.0.0",
             "[bits]",
             "Returns a random password, of 256 bits by default",
@@ -87,32 +83,25 @@ const ACL: &[Spec] = &[
     })
     .flags(ADMIN)
     .complexity("O(N) with N rules")
-    .docs(Group::Server, "6.0.0", "username", "Returns a user's rules"),
+    .about("6.0.0", "username", "Returns a user's rules"),
     Spec::node("acl|list", 2, |_| ask(Ok(AclRequest::List)))
         .flags(ADMIN)
         .complexity("O(N) with N users")
-        .docs(Group::Server, "6.0.0", "", "Returns the rules of all users"),
-    Spec::session("acl|load", 2, refuse_file).flags(ADMIN).docs(
-        Group::Server,
-        "6.0.0",
-        "",
-        "Refused: there is no ACL file",
-    ),
+        .about("6.0.0", "", "Returns the rules of all users"),
+    Spec::session("acl|load", 2, refuse_file)
+        .flags(ADMIN)
+        .about("6.0.0", "", "Refused: there is no ACL file"),
     Spec::node("acl|log", -2, parse_log)
         .flags(ADMIN)
         .complexity("O(N) with N entries")
-        .docs(
-            Group::Server,
+        .about(
             "6.0.0",
             "[count | RESET]",
             "Returns or clears this node's latest denials",
         ),
-    Spec::session("acl|save", 2, refuse_file).flags(ADMIN).docs(
-        Group::Server,
-        "6.0.0",
-        "",
-        "Refused: users are always durable",
-    ),
+    Spec::session("acl|save", 2, refuse_file)
+        .flags(ADMIN)
+        .about("6.0.0", "", "Refused: users are always durable"),
     Spec::node("acl|setuser", -3, |args| {
         ask(Change::set(args.get(2)?, &args[3..]).map(AclRequest::Change))
     })
@@ -120,8 +109,7 @@ const ACL: &[Spec] = &[
     .flags(ADMIN.with(Flags::NEEDS_QUORUM))
     .level(OPERATIONS_LEVEL)
     .complexity("O(N) with N users")
-    .docs(
-        Group::Server,
+    .about(
         "6.0.0",
         "username [rule [rule ...]]",
         "Creates or changes a user on all nodes",
@@ -129,17 +117,12 @@ const ACL: &[Spec] = &[
     Spec::node("acl|users", 2, |_| ask(Ok(AclRequest::Names)))
         .flags(ADMIN)
         .complexity("O(N) with N users")
-        .docs(Group::Server, "6.0.0", "", "Lists the user names"),
+        .about("6.0.0", "", "Lists the user names"),
     Spec::node("acl|whoami", 2, |_| ask(Ok(AclRequest::WhoAmI)))
         .flags(ANYONE)
-        .docs(
-            Group::Server,
-            "6.0.0",
-            "",
-            "Returns this connection's user name",
-        ),
-    container::help("acl|help", Group::Server, "6.0.0"),
-];
+        .about("6.0.0", "", "Returns this connection's user name"),
+    container::help("acl|help", "6.0.0"),
+]);
 
 const PASSWORD_BITS: i64 = 256;
 const PASSWORD_BITS_MAX: i64 = 4096;

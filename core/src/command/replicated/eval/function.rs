@@ -1,13 +1,14 @@
 //! The subcommands of FUNCTION.
 
 use super::{
-    Catalog, FunctionInfo, Request, SCRIPTING, ScriptOperation, kill, libraries, library_code,
-    on_any_node, on_leader, parse_name,
+    Catalog, FunctionInfo, Request, ScriptOperation, kill, libraries, library_code, on_any_node,
+    on_leader, parse_name,
 };
 use crate::command::args::{error, is_flush_mode, is_word, printable, wrong_subcommand};
+use crate::command::table::columns::Family;
 use crate::command::table::container::help;
 use crate::command::table::flag_sets::{COSTLY, GROWS, NOSCRIPT};
-use crate::command::{Action, Answer, Call, Flags, Group, Spec};
+use crate::command::{Action, Answer, Call, Flags, Spec};
 use crate::keyspace::libraries::library_codes;
 use crate::keyspace::{Txn, View};
 use crate::rdb::libraries::encode_libraries;
@@ -16,12 +17,11 @@ use crate::resp::{Reply, glob};
 const BY_FUNCTIONS: &str = "O(N) with N functions";
 const BY_CODE: &str = "O(N) with N bytes of code";
 
-pub(super) const ROWS: &[Spec] = &[
+pub(super) const ROWS: &[Spec] = &Family::Scripting.rows([
     Spec::write("function|delete", 3, delete)
         .flags(NOSCRIPT)
         .complexity(BY_FUNCTIONS)
         .about(
-            SCRIPTING,
             "7.0.0",
             "library-name",
             "Deletes a library with its functions",
@@ -31,7 +31,6 @@ pub(super) const ROWS: &[Spec] = &[
         .flags(NOSCRIPT.with(COSTLY))
         .complexity(BY_CODE)
         .about(
-            SCRIPTING,
             "7.0.0",
             "",
             "Serializes all libraries for FUNCTION RESTORE in kvd or Redis",
@@ -39,17 +38,11 @@ pub(super) const ROWS: &[Spec] = &[
     Spec::write("function|flush", -2, flush)
         .flags(NOSCRIPT)
         .complexity(BY_FUNCTIONS)
-        .about(
-            SCRIPTING,
-            "7.0.0",
-            "[ASYNC | SYNC]",
-            "Deletes all libraries",
-        ),
+        .about("7.0.0", "[ASYNC | SYNC]", "Deletes all libraries"),
     kill("function|kill", |_| {
         Some(Ok(Action::KillScript { function: true }))
     })
     .about(
-        SCRIPTING,
         "7.0.0",
         "",
         "Aborts a running function and discards its writes",
@@ -59,7 +52,6 @@ pub(super) const ROWS: &[Spec] = &[
         .flags(NOSCRIPT.with(COSTLY))
         .complexity(BY_FUNCTIONS)
         .about(
-            SCRIPTING,
             "7.0.0",
             "[LIBRARYNAME pattern] [WITHCODE]",
             "Lists libraries and their functions",
@@ -68,18 +60,12 @@ pub(super) const ROWS: &[Spec] = &[
         .script(ScriptOperation::LoadLibrary)
         .flags(GROWS)
         .complexity(BY_CODE)
-        .about(
-            SCRIPTING,
-            "7.0.0",
-            "[REPLACE] code",
-            "Adds a library on all members",
-        ),
+        .about("7.0.0", "[REPLACE] code", "Adds a library on all members"),
     on_leader("function|restore", -3)
         .script(ScriptOperation::Restore)
         .flags(GROWS)
         .complexity(BY_CODE)
         .about(
-            SCRIPTING,
             "7.0.0",
             "serialized-value [FLUSH | APPEND | REPLACE]",
             "Adds the libraries of a FUNCTION DUMP",
@@ -90,18 +76,12 @@ pub(super) const ROWS: &[Spec] = &[
         .flags(Flags::ALLOW_BUSY)
         .complexity(BY_FUNCTIONS)
         .about(
-            SCRIPTING,
             "7.0.0",
             "",
             "Counts libraries and shows the function that this node is running",
         ),
-    help("function|help", Group::Generic, "7.0.0").about(
-        SCRIPTING,
-        "7.0.0",
-        "",
-        "Lists the subcommands",
-    ),
-];
+    help("function|help", "7.0.0"),
+]);
 
 /// What FUNCTION RESTORE does with the existing libraries.
 #[derive(Clone, Copy, PartialEq, Eq)]

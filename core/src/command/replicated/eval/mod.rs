@@ -20,77 +20,66 @@ use crate::command::table::behaviour::ActionFn;
 use crate::command::table::columns::{Family, MovableKeys};
 use crate::command::table::container::{help, missing_subcommand};
 use crate::command::table::flag_sets::{COSTLY, NOSCRIPT};
-use crate::command::{Action, Call, Effect, Failure, Flags, Group, Spec};
+use crate::command::{Action, Call, Effect, Failure, Flags, Spec};
 use crate::keyspace::{Txn, View};
 pub use crate::rdb::libraries::decode_libraries;
 use crate::resp::Reply;
-
-const SCRIPTING: Family = Family::Scripting;
 
 const EVAL: &str = "script numkeys [key [key ...]] [arg [arg ...]]";
 const EVALSHA: &str = "sha1 numkeys [key [key ...]] [arg [arg ...]]";
 const FCALL: &str = "function numkeys [key [key ...]] [arg [arg ...]]";
 
-pub(crate) const ROWS: &[Spec] = &[
+pub(crate) const ROWS: &[Spec] = &Family::Scripting.rows([
     invocation(
         on_leader("eval", -3)
             .script(ScriptOperation::Body)
             .unclassified(),
     )
-    .about(SCRIPTING, "2.6.0", EVAL, "Runs a Lua script atomically"),
+    .about("2.6.0", EVAL, "Runs a Lua script atomically"),
     invocation(
         on_leader("evalsha", -3)
             .script(ScriptOperation::Sha)
             .unclassified(),
     )
-    .about(SCRIPTING, "2.6.0", EVALSHA, "Runs a cached script"),
+    .about("2.6.0", EVALSHA, "Runs a cached script"),
     invocation(
         on_leader("fcall", -3)
             .script(ScriptOperation::Function)
             .unclassified(),
     )
-    .about(SCRIPTING, "7.0.0", FCALL, "Calls a function of a library"),
+    .about("7.0.0", FCALL, "Calls a function of a library"),
     invocation(on_any_node("eval_ro", -3).script(ScriptOperation::Body)).about(
-        SCRIPTING,
         "7.0.0",
         EVAL,
         "Runs a Lua script that only reads",
     ),
     invocation(on_any_node("evalsha_ro", -3).script(ScriptOperation::Sha)).about(
-        SCRIPTING,
         "7.0.0",
         EVALSHA,
         "Runs a cached script that only reads",
     ),
     invocation(on_any_node("fcall_ro", -3).script(ScriptOperation::Function)).about(
-        SCRIPTING,
         "7.0.0",
         FCALL,
         "Calls a function that only reads",
     ),
     Spec::session("script", -2, missing_subcommand)
         .subcommands(SCRIPT)
-        .about(SCRIPTING, "2.6.0", "", "Manages the script cache"),
+        .about("2.6.0", "", "Manages the script cache"),
     Spec::session("function", -2, missing_subcommand)
         .subcommands(function::ROWS)
-        .about(SCRIPTING, "7.0.0", "", "Manages libraries of functions"),
-];
+        .about("7.0.0", "", "Manages libraries of functions"),
+]);
 
-const SCRIPT: &[Spec] = &[
+const SCRIPT: &[Spec] = &Family::Scripting.rows([
     Spec::session("script|debug", 3, debug)
         .flags(NOSCRIPT)
-        .about(
-            SCRIPTING,
-            "3.2.0",
-            "NO",
-            "Accepts only NO: there is no debugger",
-        ),
+        .about("3.2.0", "NO", "Accepts only NO: there is no debugger"),
     Spec::read("script|exists", -3, exists)
         .unclassified()
         .flags(NOSCRIPT)
         .complexity("O(N) with N digests")
         .about(
-            SCRIPTING,
             "2.6.0",
             "sha1 [sha1 ...]",
             "Reports which scripts are cached",
@@ -100,7 +89,6 @@ const SCRIPT: &[Spec] = &[
         .flags(NOSCRIPT)
         .complexity("O(N) with N scripts")
         .about(
-            SCRIPTING,
             "2.6.0",
             "[ASYNC | SYNC]",
             "Empties the script cache of the cluster",
@@ -109,7 +97,6 @@ const SCRIPT: &[Spec] = &[
         Some(Ok(Action::KillScript { function: false }))
     })
     .about(
-        SCRIPTING,
         "2.6.0",
         "",
         "Aborts a running script and discards its writes",
@@ -120,18 +107,12 @@ const SCRIPT: &[Spec] = &[
         .flags(Flags::STALE)
         .complexity("O(N) with N bytes of script")
         .about(
-            SCRIPTING,
             "2.6.0",
             "script",
             "Caches a script on all members until SCRIPT FLUSH",
         ),
-    help("script|help", Group::Generic, "5.0.0").about(
-        SCRIPTING,
-        "5.0.0",
-        "",
-        "Lists the subcommands",
-    ),
-];
+    help("script|help", "5.0.0"),
+]);
 
 const fn on_leader(name: &'static str, arity: i32) -> Spec {
     interpreted(Spec::write(name, arity, |_, _| needs_interpreter()))

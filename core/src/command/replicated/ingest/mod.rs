@@ -45,7 +45,7 @@ const IMPORT: Spec = container::row("import", SUBCOMMANDS)
 
 pub(crate) const ROWS: &[Spec] = &[IMPORT];
 
-const SUBCOMMANDS: &[Spec] = &[
+const SUBCOMMANDS: &[Spec] = &Group::Server.rows([
     row(
         Spec::write("import|abort", 2, abort),
         "",
@@ -104,8 +104,8 @@ const SUBCOMMANDS: &[Spec] = &[
         "Describes the latest import",
     )
     .flags(COSTLY),
-    help("import|help", Group::Server, SINCE),
-];
+    help("import|help", SINCE),
+]);
 
 /// The rows reach every key without naming it, so the ACL categories @read and @write exclude them.
 const fn row(spec: Spec, syntax: &'static str, summary: &'static str) -> Spec {

@@ -26,13 +26,12 @@ use crate::level::{FIRST_LEVEL, HISTORY_LEVEL, SHARDS_LEVEL};
 use crate::resp::{OutputBuffer, Protocol, Reply, ReplyDecoder};
 use crate::{command, resp};
 
-pub(crate) const ROWS: &[Spec] = &[
+pub(crate) const ROWS: &[Spec] = &Group::Transactions.rows([
     Spec::write("once.token", -1, token)
         .flags(Flags::ABOUT_TOKENS)
         .check(check_token)
         .complexity("O(N) with N tokens")
-        .docs(
-            Group::Transactions,
+        .about(
             "kvd 0.1.0",
             "[seconds]",
             "Issues a token for ONCE with an idle lifetime, one hour by default",
@@ -43,8 +42,7 @@ pub(crate) const ROWS: &[Spec] = &[
         .flags(Flags::ABOUT_TOKENS)
         .check(|args| check_token(&args[1..]))
         .complexity("O(N) with N tokens")
-        .docs(
-            Group::Transactions,
+        .about(
             "kvd 0.3.0",
             "key [seconds]",
             "Issues a token for ONCE that belongs to the slot of a key",
@@ -59,13 +57,12 @@ pub(crate) const ROWS: &[Spec] = &[
         .flags(GROWS.with(Flags::ABOUT_TOKENS))
         .check(check)
         .complexity("Depends on the command")
-        .docs(
-            Group::Transactions,
+        .about(
             "kvd 0.1.0",
             "token sequence command [arg ...]",
             "Executes a write once per sequence number; a retry returns the stored reply",
         ),
-];
+]);
 
 /// The prefix of these system keys.
 const PREFIX: &str = "once:";
