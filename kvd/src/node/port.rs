@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use derive_new::new;
 use kvd_core::pubsub::Message;
 use kvd_core::resp::Reply;
 use tokio::sync::{Mutex, oneshot};
@@ -20,10 +21,11 @@ use crate::raft::transport::PeerIdentity;
 use crate::raft::{NodeId, transport};
 
 /// The node's handler for the requests of peers.
-#[derive(Clone)]
+#[derive(Clone, new)]
 pub(super) struct PeerPort {
     lifecycle: Arc<Lifecycle>,
     /// Held while a peer's Pub/Sub messages are delivered.
+    #[new(default)]
     publishing: Arc<Mutex<()>>,
 }
 
@@ -56,13 +58,6 @@ impl transport::RequestHandler for PeerPort {
 }
 
 impl PeerPort {
-    pub(super) fn new(lifecycle: Arc<Lifecycle>) -> Self {
-        PeerPort {
-            lifecycle,
-            publishing: Arc::default(),
-        }
-    }
-
     async fn answer_shard(&self, from: u128, call: &[u8]) -> Response {
         let shard = match self.lifecycle.serving() {
             Ok(services) => services.shard_port.clone(),

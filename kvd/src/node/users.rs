@@ -10,6 +10,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use bytes::Bytes;
+use derive_new::new;
 use futures_util::future::join_all;
 use kvd_core::level::OPERATIONS_LEVEL;
 use kvd_core::resp::Reply;
@@ -34,24 +35,17 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 const RETRY_AFTER: Duration = Duration::from_millis(20);
 
 /// Keeps `access` current.
+#[derive(new)]
 pub(super) struct Users {
     core: Arc<Core>,
     barrier: Arc<Barrier>,
     access: Arc<Access>,
     /// The last attempt to confirm the users has timed out.
+    #[new(default)]
     is_unavailable: AtomicBool,
 }
 
 impl Users {
-    pub(super) fn new(core: Arc<Core>, barrier: Arc<Barrier>, access: Arc<Access>) -> Self {
-        Users {
-            core,
-            barrier,
-            access,
-            is_unavailable: AtomicBool::new(false),
-        }
-    }
-
     /// Waits, as a write waits for a leader, until the users include every acknowledged change.
     pub(super) async fn confirm_in_time(&self) -> Result<(), Reply> {
         timeout(self.core.settings.hold, self.confirm())

@@ -10,6 +10,7 @@ use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::SeqCst;
 use std::time::Duration;
 
+use derive_new::new;
 use kvd_core::command::session::effect::ClientKind;
 use tokio::time::{sleep, timeout};
 
@@ -48,30 +49,17 @@ impl Reliance {
 }
 
 /// Watches the node's contact with its cluster.
+#[derive(new)]
 pub(crate) struct CutOff {
     host: Arc<dyn Host>,
     settings: Arc<LiveSettings>,
     routing: Arc<Routing>,
     clients: Arc<Clients>,
+    #[new(default)]
     is_cut_off: AtomicBool,
 }
 
 impl CutOff {
-    pub(crate) fn new(
-        host: Arc<dyn Host>,
-        settings: Arc<LiveSettings>,
-        routing: Arc<Routing>,
-        clients: Arc<Clients>,
-    ) -> Self {
-        CutOff {
-            is_cut_off: AtomicBool::new(false),
-            host,
-            settings,
-            routing,
-            clients,
-        }
-    }
-
     /// Whether the node has been without a quorum for longer than an election takes.
     pub(super) fn is_cut_off(&self) -> bool {
         self.is_cut_off.load(SeqCst)

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use derive_new::new;
 use kvd_core::command::{self, Flags};
 use kvd_core::keyspace::Db;
 use kvd_core::level::DATA_TYPES_LEVEL;
@@ -23,6 +24,7 @@ pub(super) enum Division {
     Forbidden,
 }
 
+#[derive(new)]
 pub(crate) struct Writer {
     host: Arc<dyn Host>,
     logins: Arc<Logins>,
@@ -30,18 +32,6 @@ pub(crate) struct Writer {
 }
 
 impl Writer {
-    pub(crate) fn new(
-        host: Arc<dyn Host>,
-        logins: Arc<Logins>,
-        blocked: Arc<BlockedClients>,
-    ) -> Self {
-        Writer {
-            host,
-            logins,
-            blocked,
-        }
-    }
-
     /// Returns one reply per request.
     pub(super) async fn propose<'r>(
         &self,

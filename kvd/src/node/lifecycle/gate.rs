@@ -4,6 +4,7 @@ use std::io;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use derive_new::new;
 use kvd_core::lock::Locked as _;
 use tokio::time::Instant;
 
@@ -21,19 +22,12 @@ const LACKING_TIME: Duration = Duration::from_secs(60);
 const NOTE_TIME: Duration = Duration::from_secs(1);
 
 /// The node's side of the handshake.
+#[derive(new)]
 pub(in crate::node) struct PeerGate {
     lifecycle: Arc<Lifecycle>,
     /// The disk space needed by the last snapshot that did not fit, and when it was refused.
+    #[new(default)]
     lacking: Mutex<Option<(u64, Instant)>>,
-}
-
-impl PeerGate {
-    pub(in crate::node) fn new(lifecycle: Arc<Lifecycle>) -> Self {
-        PeerGate {
-            lifecycle,
-            lacking: Mutex::default(),
-        }
-    }
 }
 
 impl transport::Gate for PeerGate {

@@ -3,6 +3,7 @@
 use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, OnceLock};
 
+use derive_new::new;
 use kvd_core::keyspace::collection::ENGINE_VALUE_BYTES;
 use kvd_core::level::{DATA_TYPES_LEVEL, FEATURE_LEVEL};
 use kvd_core::resp::Reply;
@@ -27,22 +28,16 @@ use crate::raft::snapshot::SnapshotDir;
 use crate::raft::{NodeId, Raft, log, transport};
 
 /// Opens the data directory, at the start and after each change of cluster.
+#[derive(new)]
 pub(super) struct Opener {
     open_engine: OpenEngine,
     open_log: OpenLog,
     /// The newest feature level that the engine can store, once it has been opened.
+    #[new(default)]
     storable_level: OnceLock<u16>,
 }
 
 impl Opener {
-    pub(super) fn new(open_engine: OpenEngine, open_log: OpenLog) -> Self {
-        Opener {
-            open_engine,
-            open_log,
-            storable_level: OnceLock::new(),
-        }
-    }
-
     pub(super) fn storable_level(&self) -> u16 {
         *self.storable_level.get().unwrap_or(&FEATURE_LEVEL)
     }

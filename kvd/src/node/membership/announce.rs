@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use derive_new::new;
 use kvd_core::crash_point;
 use kvd_core::lock::Locked as _;
 use openraft::ChangeMembers;
@@ -49,6 +50,7 @@ impl Moved {
 const AGAIN_AFTER: Duration = Duration::from_secs(1);
 
 /// Keeps the members' names and addresses in the membership current.
+#[derive(new)]
 pub(in crate::node) struct Announcer {
     core: Arc<Core>,
     proposer: Arc<Proposer>,
@@ -57,20 +59,6 @@ pub(in crate::node) struct Announcer {
 }
 
 impl Announcer {
-    pub(in crate::node) fn new(
-        core: Arc<Core>,
-        proposer: Arc<Proposer>,
-        membership: Arc<Membership>,
-        moved: Arc<Moved>,
-    ) -> Self {
-        Announcer {
-            core,
-            proposer,
-            membership,
-            moved,
-        }
-    }
-
     /// Announces this node's addresses if they differ from those `before`, and returns once the
     /// cluster has recorded them.
     ///

@@ -9,6 +9,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use derive_new::new;
 use kvd_core::keyspace::Db;
 use kvd_core::keyspace::collection::ENGINE_VALUE_BYTES;
 use kvd_core::level::{DATA_TYPES_LEVEL, DOCUMENTS_LEVEL, FEATURE_LEVEL, FIRST_LEVEL};
@@ -47,31 +48,18 @@ pub(in crate::node) fn offered(settings: &Values, storable: u16) -> u16 {
 }
 
 /// Raises the cluster's level, and refuses the commands above it.
+#[derive(new)]
 pub(in crate::node) struct Levels {
     core: Arc<Core>,
     barrier: Arc<Barrier>,
     proposer: Arc<Proposer>,
     membership: Arc<Membership>,
     /// The level that each reachable member offered in the last survey.
+    #[new(default)]
     offers: Mutex<BTreeMap<NodeId, u16>>,
 }
 
 impl Levels {
-    pub(in crate::node) fn new(
-        core: Arc<Core>,
-        barrier: Arc<Barrier>,
-        proposer: Arc<Proposer>,
-        membership: Arc<Membership>,
-    ) -> Self {
-        Levels {
-            core,
-            barrier,
-            proposer,
-            membership,
-            offers: Mutex::default(),
-        }
-    }
-
     /// Refuses a client's commands unless every member can apply them.
     pub(in crate::node) fn check_commands(&self, group: &Group) -> Result<(), Reply> {
         if group.db != Db::FIRST {

@@ -13,6 +13,7 @@ mod transfer;
 use std::sync::Arc;
 use std::time::Duration;
 
+use derive_new::new;
 use kvd_core::resp::Reply;
 use openraft::ChangeMembers;
 use openraft::errors::{ChangeMembershipError, ClientWriteError, RaftError};
@@ -134,31 +135,18 @@ impl Change {
 }
 
 /// Adds and removes members, and transfers leadership.
+#[derive(new)]
 pub(super) struct Membership {
     core: Arc<Core>,
     barrier: Arc<Barrier>,
     proposer: Arc<Proposer>,
     users: Arc<Users>,
     /// Serializes membership changes. The value is whether an unfinished JOIN may exist.
+    #[new(value = "Mutex::new(true)")]
     change: Mutex<bool>,
 }
 
 impl Membership {
-    pub(super) fn new(
-        core: Arc<Core>,
-        barrier: Arc<Barrier>,
-        proposer: Arc<Proposer>,
-        users: Arc<Users>,
-    ) -> Self {
-        Membership {
-            core,
-            barrier,
-            proposer,
-            users,
-            change: Mutex::new(true),
-        }
-    }
-
     /// Keeps other changes of the membership from beginning.
     async fn exclude_changes(&self) -> MutexGuard<'_, bool> {
         self.change.lock().await

@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use derive_new::new;
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 use kvd_core::lock::Locked as _;
@@ -35,30 +36,19 @@ const PATIENCE: Duration = Duration::from_secs(30);
 const RETRY_AFTER: Duration = Duration::from_millis(20);
 
 /// Sends the messages that are published on this node to the others.
+#[derive(new)]
 pub(in crate::node) struct Publisher {
     core: Arc<Core>,
     audience: Arc<Audience>,
     routing: Arc<Routing>,
     /// Those that are not in the outboxes yet.
+    #[new(default)]
     messages: Mutex<Vec<Message>>,
+    #[new(default)]
     wake: Notify,
 }
 
 impl Publisher {
-    pub(in crate::node) fn new(
-        core: Arc<Core>,
-        audience: Arc<Audience>,
-        routing: Arc<Routing>,
-    ) -> Self {
-        Publisher {
-            core,
-            audience,
-            routing,
-            messages: Mutex::default(),
-            wake: Notify::new(),
-        }
-    }
-
     pub(in crate::node) fn add(&self, message: Message) {
         let mut messages = self.messages.locked();
         messages.push(message);

@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Mutex};
 
+use derive_new::new;
 use futures_util::future::join_all;
 use kvd_core::lock::Locked as _;
 use kvd_core::resp::Reply;
@@ -63,31 +64,18 @@ pub(in crate::node) fn without_cluster(identity: Identity) -> ClusterStatus {
 }
 
 /// Reports on this member, and collects the reports of the others.
+#[derive(new)]
 pub(in crate::node) struct Reporter {
     core: Arc<Core>,
     barrier: Arc<Barrier>,
     metrics: Arc<NodeMetrics>,
     archiver: Option<Arc<Archiver>>,
     /// The most recent elections, newest first.
+    #[new(default)]
     elections: Mutex<VecDeque<Election>>,
 }
 
 impl Reporter {
-    pub(in crate::node) fn new(
-        core: Arc<Core>,
-        barrier: Arc<Barrier>,
-        metrics: Arc<NodeMetrics>,
-        archiver: Option<Arc<Archiver>>,
-    ) -> Self {
-        Reporter {
-            core,
-            barrier,
-            metrics,
-            archiver,
-            elections: Mutex::default(),
-        }
-    }
-
     /// Checks that a linearizable read would succeed now. The error reveals no names or addresses.
     pub(in crate::node) async fn check_ready(&self) -> Result<(), &'static str> {
         let is_hung = |hang: Hang| hang.sidelined || hang.has_blocked_for(self.core.settings.hold);

@@ -19,6 +19,7 @@ mod witness;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use derive_new::new;
 use kvd_core::command::Failure;
 use kvd_core::keyspace::View;
 use kvd_core::resp::Reply;
@@ -67,6 +68,7 @@ fn reason(error: &Reply) -> &str {
 }
 
 /// This member, in its role for the shard: it commits steps, and keeps in touch with the other shards.
+#[derive(new)]
 pub(super) struct ShardNode {
     core: Arc<Core>,
     barrier: Arc<Barrier>,
@@ -75,31 +77,11 @@ pub(super) struct ShardNode {
     routing: Arc<Routing>,
     access: Arc<Access>,
     addrs: Arc<ClientAddrs>,
+    #[new(default)]
     digests: Mutex<DigestCache>,
 }
 
 impl ShardNode {
-    pub(super) fn new(
-        core: Arc<Core>,
-        barrier: Arc<Barrier>,
-        proposer: Arc<Proposer>,
-        levels: Arc<Levels>,
-        routing: Arc<Routing>,
-        access: Arc<Access>,
-        addrs: Arc<ClientAddrs>,
-    ) -> Self {
-        ShardNode {
-            core,
-            barrier,
-            proposer,
-            levels,
-            routing,
-            access,
-            addrs,
-            digests: Mutex::default(),
-        }
-    }
-
     /// Runs the background work, once the cluster is a shard.
     pub(super) async fn run(self: Arc<Self>) {
         let is_shard = self

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use derive_new::new;
 use kvd_core::command::session::shard::{Replacement, Request as Command};
 use kvd_core::resp::Reply;
 use tokio::sync::Mutex;
@@ -20,6 +21,7 @@ use crate::outcome;
 const COMMAND_TIME_MAX: Duration = Duration::from_secs(24 * 3600);
 
 /// Answers SHARD commands, and the calls of other shards.
+#[derive(new)]
 pub(in crate::node) struct ShardPort {
     pub(super) core: Arc<Core>,
     pub(super) shard: Arc<ShardNode>,
@@ -27,27 +29,11 @@ pub(in crate::node) struct ShardPort {
     pub(super) metrics: Arc<NodeMetrics>,
     dir: SharedDir,
     /// Held by a SHARD REPLACE, so that a repeated one finds its outcome.
+    #[new(default)]
     replacing: Mutex<()>,
 }
 
 impl ShardPort {
-    pub(in crate::node) fn new(
-        core: Arc<Core>,
-        shard: Arc<ShardNode>,
-        mover: Arc<Mover>,
-        metrics: Arc<NodeMetrics>,
-        dir: SharedDir,
-    ) -> Self {
-        ShardPort {
-            core,
-            shard,
-            mover,
-            metrics,
-            dir,
-            replacing: Mutex::default(),
-        }
-    }
-
     /// Passes a command on to the leader, unless any member can answer it.
     pub(in crate::node) async fn execute(&self, command: Command) -> Outcome<Reply> {
         let is_local = command == Command::Status;

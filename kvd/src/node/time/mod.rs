@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use derive_new::new;
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 use kvd_core::lock::Locked as _;
@@ -28,10 +29,13 @@ const LOGGED_GAP_MS: u64 = 120_000;
 const ROUNDING_MS: u64 = 2;
 
 /// The leader's clock.
+#[derive(new)]
 pub(super) struct Timekeeper {
     core: Arc<Core>,
+    #[new(default)]
     clock: Mutex<Option<TermClock>>,
     /// Held during a poll, so that callers share it.
+    #[new(default)]
     polling: tokio::sync::Mutex<()>,
     /// The last log index at startup. Entries up to it are replayed, not new.
     last_index_at_start: u64,
@@ -45,15 +49,6 @@ struct TermClock {
 }
 
 impl Timekeeper {
-    pub(super) fn new(core: Arc<Core>, last_index_at_start: u64) -> Self {
-        Timekeeper {
-            core,
-            clock: Mutex::default(),
-            polling: tokio::sync::Mutex::default(),
-            last_index_at_start,
-        }
-    }
-
     /// Makes the clock start again from the applied state.
     pub(super) fn forget(&self) {
         *self.clock.locked() = None;

@@ -4,6 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use derive_new::new;
 use kvd_core::keyspace::{Failure, View};
 use kvd_core::level::RESET_TIME_LEVEL;
 use kvd_core::resp::Reply;
@@ -33,6 +34,7 @@ const IDLE_TICK_INTERVAL: Duration = Duration::from_secs(60);
 const RESET_SKEW_MS_MAX: u64 = 5000;
 
 /// Moves replicated time while no write does.
+#[derive(new)]
 pub(in crate::node) struct Ticker {
     core: Arc<Core>,
     time: Arc<Timekeeper>,
@@ -41,20 +43,6 @@ pub(in crate::node) struct Ticker {
 }
 
 impl Ticker {
-    pub(in crate::node) fn new(
-        core: Arc<Core>,
-        time: Arc<Timekeeper>,
-        proposer: Arc<Proposer>,
-        levels: Arc<Levels>,
-    ) -> Self {
-        Ticker {
-            core,
-            time,
-            proposer,
-            levels,
-        }
-    }
-
     /// Proposes a tick whenever expiry needs the time and no write has carried it.
     pub(in crate::node) async fn run(self: Arc<Self>) {
         loop {

@@ -5,6 +5,7 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use derive_new::new;
 use kvd_core::lock::Locked as _;
 use openraft::type_config::async_runtime::watch::WatchReceiver as _;
 use tokio::time::{Instant, Interval, MissedTickBehavior, interval, sleep, timeout};
@@ -75,6 +76,7 @@ async fn tick_or_turn<'a>(
 }
 
 /// The task that requests checkpoints and purges the log.
+#[derive(new)]
 pub(in crate::node) struct Maintenance {
     core: Arc<Core>,
     turns: Arc<Turns>,
@@ -84,22 +86,6 @@ pub(in crate::node) struct Maintenance {
 }
 
 impl Maintenance {
-    pub(in crate::node) fn new(
-        core: Arc<Core>,
-        turns: Arc<Turns>,
-        compactor: Arc<Compactor>,
-        archiver: Option<Arc<Archiver>>,
-        budgets: Arc<Mutex<Budgets>>,
-    ) -> Self {
-        Maintenance {
-            core,
-            turns,
-            compactor,
-            archiver,
-            budgets,
-        }
-    }
-
     /// Keeps the engine durable and the log short. The flusher begins a checkpoint by itself when
     /// the backlog makes one due.
     pub(in crate::node) async fn run(self) {

@@ -10,6 +10,7 @@
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use derive_new::new;
 use futures_util::future::join_all;
 use kvd_core::lock::Locked as _;
 use kvd_core::resp::Reply;
@@ -42,19 +43,14 @@ pub(in crate::node) struct Turn<'a> {
 }
 
 /// This member's side of the queues.
+#[derive(new)]
 pub(in crate::node) struct Turns {
     core: Arc<Core>,
+    #[new(default)]
     tickets: Tickets,
 }
 
 impl Turns {
-    pub(in crate::node) fn new(core: Arc<Core>) -> Self {
-        Turns {
-            core,
-            tickets: Tickets::default(),
-        }
-    }
-
     /// Waits for this member's turn, or takes it anyway after `patience`. Members are served in the
     /// order of their arrival, so long work can take a turn for each of its steps. Cancelling the
     /// future leaves the queue.

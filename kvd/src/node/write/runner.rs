@@ -8,6 +8,7 @@ use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
+use derive_new::new;
 use tokio::time::Instant;
 
 use super::ENTRY_BYTES_MAX;
@@ -31,31 +32,18 @@ const SHORT_TIME: Duration = Duration::from_millis(1);
 const IN_PLACE_TIME_MAX: Duration = Duration::from_millis(5);
 
 /// What scripts need of their node.
+#[derive(new)]
 pub(in crate::node) struct ScriptRunner {
     core: Arc<Core>,
     scripts: Arc<Scripts>,
     audience: Arc<Audience>,
     access: Arc<Access>,
     /// The scripts of the last entry that had any were short enough for the Raft thread.
+    #[new(default)]
     has_short_scripts: AtomicBool,
 }
 
 impl ScriptRunner {
-    pub(in crate::node) fn new(
-        core: Arc<Core>,
-        scripts: Arc<Scripts>,
-        audience: Arc<Audience>,
-        access: Arc<Access>,
-    ) -> Self {
-        ScriptRunner {
-            core,
-            scripts,
-            audience,
-            access,
-            has_short_scripts: AtomicBool::new(false),
-        }
-    }
-
     pub(super) fn scripts(&self) -> &Scripts {
         &self.scripts
     }

@@ -14,6 +14,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
+use derive_new::new;
 use kvd_core::command::Failure;
 use kvd_core::command::data::blocking::Step;
 use kvd_core::keyspace::Db;
@@ -31,33 +32,18 @@ use crate::routing::Routing;
 /// The longest that a command yields to waiters. It matters during a failover or CLIENT PAUSE.
 const YIELD_TIME_MAX: Duration = Duration::from_secs(1);
 
+#[derive(new)]
 pub(crate) struct BlockedClients {
     host: Arc<dyn Host>,
     settings: Arc<LiveSettings>,
     routing: Arc<Routing>,
     clients: Arc<Clients>,
     env: Env,
+    #[new(default)]
     state: Mutex<Places>,
 }
 
 impl BlockedClients {
-    pub(crate) fn new(
-        host: Arc<dyn Host>,
-        settings: Arc<LiveSettings>,
-        routing: Arc<Routing>,
-        clients: Arc<Clients>,
-        env: Env,
-    ) -> Self {
-        BlockedClients {
-            state: Mutex::default(),
-            host,
-            settings,
-            routing,
-            clients,
-            env,
-        }
-    }
-
     pub(super) fn awaited(&self) -> &AwaitedKeys {
         self.host.audience().awaited()
     }

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
+use derive_new::new;
 use tokio::io::AsyncWriteExt as _;
 use tokio::time::{sleep, timeout};
 
@@ -55,22 +56,17 @@ impl Port {
 }
 
 /// Admits the clients of all listeners.
+#[derive(new)]
 pub(crate) struct Acceptor {
     shared: Arc<Shared>,
+    #[new(default)]
     handshakes: Arc<Handshakes>,
     /// Limits the warnings about `maxclients`.
+    #[new(value = "Throttle::new(1)")]
     full_warnings: Throttle,
 }
 
 impl Acceptor {
-    pub(crate) fn new(shared: Arc<Shared>) -> Self {
-        Acceptor {
-            handshakes: Arc::default(),
-            full_warnings: Throttle::new(1),
-            shared,
-        }
-    }
-
     pub(crate) async fn accept_clients(
         self: Arc<Self>,
         mut listener: Box<dyn Listener>,

@@ -9,6 +9,7 @@ mod views;
 use std::sync::Arc;
 use std::time::Duration;
 
+use derive_new::new;
 use kvd_core::command::Flags;
 use kvd_core::command::replicated::eval::{ScriptOperation, caching_command};
 use kvd_core::level::CACHING_LEVEL;
@@ -46,6 +47,7 @@ enum Mode {
     Pipeline { needs_worker: bool },
 }
 
+#[derive(new)]
 pub(crate) struct Reader {
     host: Arc<dyn Host>,
     env: Env,
@@ -57,26 +59,6 @@ pub(crate) struct Reader {
 }
 
 impl Reader {
-    pub(crate) fn new(
-        host: Arc<dyn Host>,
-        env: Env,
-        metrics: Arc<Metrics>,
-        logins: Arc<Logins>,
-        writer: Arc<Writer>,
-        views: Views,
-        executor: Arc<ReadExecutor>,
-    ) -> Self {
-        Reader {
-            host,
-            env,
-            metrics,
-            logins,
-            writer,
-            views,
-            executor,
-        }
-    }
-
     pub(super) fn replies(&self) -> &Arc<ReplyStore> {
         &self.executor.replies
     }

@@ -3,6 +3,7 @@
 use std::pin::pin;
 use std::sync::Arc;
 
+use derive_new::new;
 use futures_util::FutureExt as _;
 use kvd_core::command::Flags;
 use kvd_core::resp::Reply;
@@ -21,22 +22,17 @@ use crate::server::session::Session;
 const TICKS_MAX: usize = 4;
 
 /// The attempts of one read, each on a view of its own.
+#[derive(new)]
 pub(crate) struct ReadAttempts {
     level: ReadLevel,
+    #[new(default)]
     ticks: usize,
     /// Replicated time must advance before the next view.
+    #[new(default)]
     needs_tick: bool,
 }
 
 impl ReadAttempts {
-    pub(crate) fn new(level: ReadLevel) -> Self {
-        ReadAttempts {
-            level,
-            ticks: 0,
-            needs_tick: false,
-        }
-    }
-
     /// Whether the read must drop its result and take another view. `met_due` says that it found a
     /// key that has expired by the clock, but not yet in replicated time.
     pub(crate) fn must_repeat(&mut self, met_due: bool) -> bool {
@@ -47,23 +43,16 @@ impl ReadAttempts {
 }
 
 /// Hands out the views for clients' reads.
+#[derive(new)]
 pub(crate) struct Views {
     host: Arc<dyn Host>,
     routing: Arc<Routing>,
     scripts: Arc<Scripts>,
+    #[new(default)]
     worker_reads: WorkerReads,
 }
 
 impl Views {
-    pub(crate) fn new(host: Arc<dyn Host>, routing: Arc<Routing>, scripts: Arc<Scripts>) -> Self {
-        Views {
-            worker_reads: WorkerReads::default(),
-            host,
-            routing,
-            scripts,
-        }
-    }
-
     /// The view for the next attempt, in which this shard serves all `requests`. With
     /// `needs_permit`, it comes with the right to execute them on a worker.
     ///

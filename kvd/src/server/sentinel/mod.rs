@@ -13,6 +13,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
+use derive_new::new;
 use kvd_core::lock::Locked as _;
 use kvd_core::pubsub::Message;
 use tokio::time::{Instant, sleep};
@@ -55,36 +56,23 @@ impl Audience {
 }
 
 /// This node's Sentinel.
+#[derive(new)]
 pub(crate) struct Sentinel {
     host: Arc<dyn Host>,
     settings: Arc<LiveSettings>,
     clients: Arc<Clients>,
     cut_off: Arc<CutOff>,
     /// The subscriptions on the Sentinel port.
+    #[new(default)]
     topics: Topics,
+    #[new(default)]
     health: Mutex<Health>,
     /// The view that each audience's events have led to so far.
+    #[new(default)]
     announced: Mutex<BTreeMap<Audience, View>>,
 }
 
 impl Sentinel {
-    pub(crate) fn new(
-        host: Arc<dyn Host>,
-        settings: Arc<LiveSettings>,
-        clients: Arc<Clients>,
-        cut_off: Arc<CutOff>,
-    ) -> Self {
-        Sentinel {
-            topics: Topics::default(),
-            health: Mutex::default(),
-            announced: Mutex::default(),
-            host,
-            settings,
-            clients,
-            cut_off,
-        }
-    }
-
     /// The Sentinel port has its own, so that no message of the applications reaches it.
     pub(super) fn topics(&self, audience: Audience) -> &Topics {
         match audience {

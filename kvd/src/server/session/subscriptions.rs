@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use derive_new::new;
 use kvd_core::command::replicated::acl::User;
 use kvd_core::keyspace::{Phase, slot};
 use kvd_core::pubsub::Family;
@@ -22,33 +23,22 @@ const NAMES_BYTES_MAX: usize = 64 << 20;
 const NAME_BYTES: usize = 200;
 
 /// The names that a connection is subscribed to.
+#[derive(new)]
 pub(crate) struct Subscriptions {
     entry: Arc<ClientEntry>,
     sentinel: Arc<Sentinel>,
     routing: Arc<Routing>,
     /// In the order of [`Family::ALL`].
+    #[new(default)]
     names: [BTreeSet<Bytes>; 3],
+    #[new(default)]
     bytes: usize,
     /// The version of the shard's state that the shard channels were last checked against.
+    #[new(default)]
     checked_at: u64,
 }
 
 impl Subscriptions {
-    pub(crate) fn new(
-        entry: Arc<ClientEntry>,
-        sentinel: Arc<Sentinel>,
-        routing: Arc<Routing>,
-    ) -> Self {
-        Subscriptions {
-            names: Default::default(),
-            bytes: 0,
-            checked_at: 0,
-            entry,
-            sentinel,
-            routing,
-        }
-    }
-
     pub(crate) fn any(&self) -> bool {
         self.names.iter().any(|names| !names.is_empty())
     }

@@ -3,6 +3,7 @@
 use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
+use derive_new::new;
 use kvd_core::command::session::effect::{self, TrackingOptions};
 use kvd_core::command::{Flags, Spec};
 use kvd_core::level::DATA_TYPES_LEVEL;
@@ -133,21 +134,15 @@ fn shown(prefix: &Bytes) -> String {
 }
 
 /// Registers the keys that one client reads, while it has tracking on.
+#[derive(new)]
 pub(crate) struct Tracker {
     host: Arc<dyn Host>,
     entry: Arc<ClientEntry>,
+    #[new(default)]
     state: Option<Box<TrackingState>>,
 }
 
 impl Tracker {
-    pub(crate) fn new(host: Arc<dyn Host>, entry: Arc<ClientEntry>) -> Self {
-        Tracker {
-            state: None,
-            host,
-            entry,
-        }
-    }
-
     pub(crate) fn is_on(&self) -> bool {
         self.state.is_some()
     }

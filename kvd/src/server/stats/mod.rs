@@ -5,6 +5,7 @@ mod slow_log;
 use std::sync::Arc;
 use std::time::Duration;
 
+use derive_new::new;
 use kvd_core::command::{self, Flags};
 use kvd_core::resp::Reply;
 use tokio::sync::broadcast;
@@ -17,25 +18,18 @@ use super::session::Session;
 use crate::env::Clock;
 use crate::metrics::Metrics;
 
+#[derive(new)]
 pub(crate) struct Stats {
     host: Arc<dyn Host>,
     clock: Arc<dyn Clock>,
     pub(crate) metrics: Arc<Metrics>,
+    #[new(default)]
     pub(crate) slow_log: SlowLog,
+    #[new(default)]
     pub(crate) spikes: Spikes,
 }
 
 impl Stats {
-    pub(crate) fn new(host: Arc<dyn Host>, clock: Arc<dyn Clock>, metrics: Arc<Metrics>) -> Self {
-        Stats {
-            slow_log: SlowLog::default(),
-            spikes: Spikes::default(),
-            host,
-            clock,
-            metrics,
-        }
-    }
-
     /// Records requests that executed together, each with an equal share of the time.
     pub(crate) fn count(
         &self,

@@ -9,6 +9,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
+use derive_new::new;
 use kvd_core::command::session::shard::{MoveRequest, PAUSED};
 use kvd_core::keyspace::SlotRange;
 use kvd_core::keyspace::transfer::Size;
@@ -38,40 +39,29 @@ fn busy() -> Reply {
 }
 
 /// Leads the moves that leave this shard, and settles those that nobody leads.
+#[derive(new)]
 pub(in crate::node) struct Mover {
     core: Arc<Core>,
     routing: Arc<Routing>,
     shard: Arc<ShardNode>,
     /// Held by a SHARD MOVE, so that a second one is refused.
+    #[new(default)]
     command: tokio::sync::Mutex<()>,
     /// Held while a move is led or settled.
+    #[new(default)]
     moving: tokio::sync::Mutex<()>,
     /// The measured speed of copies, in cost per second.
+    #[new(value = "AtomicU64::new(FIRST_RATE)")]
     rate: AtomicU64,
     /// A token and its end. It keeps two operators apart, and safety does not depend on it.
+    #[new(default)]
     reservation: Mutex<Option<(String, Instant)>>,
     /// The end of each SHARD PAUSE, by token. A new leader has none, so a backup checks its result.
+    #[new(default)]
     pauses: Mutex<BTreeMap<String, Instant>>,
 }
 
 impl Mover {
-    pub(in crate::node) fn new(
-        core: Arc<Core>,
-        routing: Arc<Routing>,
-        shard: Arc<ShardNode>,
-    ) -> Self {
-        Mover {
-            core,
-            routing,
-            shard,
-            command: Default::default(),
-            moving: Default::default(),
-            rate: AtomicU64::new(FIRST_RATE),
-            reservation: Mutex::default(),
-            pauses: Mutex::default(),
-        }
-    }
-
     /// The cost that can be copied in `time`.
     fn cost_in(&self, time: Duration) -> u64 {
         (self.rate.load(Relaxed) as f64 * time.as_secs_f64()) as u64

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
+use derive_new::new;
 use kvd_core::keyspace::{Failure, estimate_live_bytes, measure_live_bytes};
 use kvd_core::resp::Reply;
 use kvd_core::storage::{Caps, Read};
@@ -38,31 +39,25 @@ const LEADER_COPY_BYTES_MAX: u64 = 256 << 20;
 const STOPPING: &str = "the node is stopping";
 
 /// Decides when the engine is compacted, and does it.
+#[derive(new)]
 pub(in crate::node) struct Compactor {
     core: Arc<Core>,
     turns: Arc<Turns>,
     /// Clients waiting in COMPACT.
+    #[new(default)]
     requests: Mutex<Vec<oneshot::Sender<Reply>>>,
+    #[new(default)]
     requested: Notify,
+    #[new(default)]
     pub(in crate::node) running: AtomicBool,
+    #[new(default)]
     pub(in crate::node) completed: AtomicU64,
     /// The latest estimate or measurement.
+    #[new(default)]
     pub(in crate::node) live_bytes: AtomicU64,
 }
 
 impl Compactor {
-    pub(in crate::node) fn new(core: Arc<Core>, turns: Arc<Turns>) -> Self {
-        Compactor {
-            core,
-            turns,
-            requests: Mutex::default(),
-            requested: Notify::new(),
-            running: AtomicBool::new(false),
-            completed: AtomicU64::new(0),
-            live_bytes: AtomicU64::new(0),
-        }
-    }
-
     /// Compacts this member's engine, and replies when that is done. The caller must hold no other
     /// reference to the compactor, whose end is what fails a request when the member stops.
     pub(in crate::node) async fn compact(self: Arc<Self>) -> Reply {
