@@ -260,8 +260,12 @@ async fn an_open_backup_is_owned_by_one_connection() {
     first.says("RESET\r\n", "+RESET\r\n").await;
     second.send("BACKUP OPEN\r\n").await;
     second.hears("*2\r\n:1\r\n:").await;
-    let files = std::fs::read_dir(world.fake.0.folder.path()).unwrap();
-    assert_eq!(files.count(), 1);
+    // RESET does not wait for the deletion.
+    let (folder, began) = (world.fake.0.folder.path(), Instant::now());
+    while std::fs::read_dir(folder).unwrap().count() != 1 {
+        assert!(began.elapsed().as_secs() < 20, "the first file stays");
+        tokio::time::sleep(Duration::from_millis(10)).await;
+    }
 }
 
 #[tokio::test]
