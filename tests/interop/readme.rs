@@ -1,5 +1,5 @@
-//! Runs the README's code blocks in order, as a reader would, but with other ports, a temporary
-//! directory, and the debug build instead of the release build.
+//! Runs the code blocks of the README and of the plugin guide's engine in order, as a reader would,
+//! but with other ports, a temporary directory, and the debug build instead of the release build.
 //!
 //! Small wrapper scripts on the path replace what a reader installs or builds: `redis-cli` and
 //! `redis-benchmark` default to the first node's port, `cargo` uses the existing binary and builds
@@ -15,9 +15,11 @@ use std::process::{Child, Command, Stdio};
 use kvd_tests::{Client, alone, built, free_port, kit, repository, until};
 use rustix::process::{Pid, Signal, kill_process_group};
 
-/// A fenced code block: its info string and its lines.
+/// A code block: its info string and its lines.
 struct Block {
     language: String,
+    /// The heading above it.
+    section: String,
     line: usize,
     text: String,
 }
@@ -25,11 +27,13 @@ struct Block {
 fn blocks(page: &str) -> Vec<Block> {
     let mut blocks = Vec::new();
     let mut open: Option<Block> = None;
+    let mut section = "";
     for (n, line) in page.lines().enumerate() {
         match (&mut open, line.strip_prefix("```")) {
             (None, Some(language)) => {
                 open = Some(Block {
                     language: language.to_owned(),
+                    section: section.to_owned(),
                     line: n + 1,
                     text: String::new(),
                 });
@@ -39,7 +43,7 @@ fn blocks(page: &str) -> Vec<Block> {
                 block.text.push_str(line);
                 block.text.push('\n');
             }
-            (None, None) => {}
+            (None, None) => section = line.strip_prefix("## ").unwrap_or(section),
         }
     }
     assert!(open.is_none(), "the last block is not closed");
@@ -287,6 +291,20 @@ fn script(path: &Path, text: &str) {
 /// Every block of the README does what the page says.
 #[test]
 fn the_readme_works_as_written() {
+    let page = fs::read_to_string(repository().join("README.md")).unwrap();
+    follow(blocks(&page), &["sh", "console"]);
+}
+
+#[test]
+fn the_engine_in_the_plugin_guide_builds_and_serves() {
+    let page = fs::read_to_string(repository().join("docs/plugins/guide.md")).unwrap();
+    let mut blocks = blocks(&page);
+    blocks.retain(|block| block.section == "A whole engine");
+    follow(blocks, &["sh", "console", "toml", "rust"]);
+}
+
+/// Runs the blocks, among which must be one in each of the `languages`.
+fn follow(blocks: Vec<Block>, languages: &[&str]) {
     let _alone = alone();
     // Use the same directory each time, so that the plugin's dependencies are not recompiled.
     drop(fs::remove_dir_all(kit().join("readme")));
@@ -296,10 +314,9 @@ fn the_readme_works_as_written() {
         .rand_bytes(0)
         .tempdir_in(kit())
         .unwrap();
-    let page = fs::read_to_string(repository().join("README.md")).unwrap();
     let mut reader = Reader::new(folder.path());
     let mut done = Vec::new();
-    for block in blocks(&page) {
+    for block in blocks {
         let serves = ["cargo run", "ultraman"]
             .iter()
             .any(|word| block.text.contains(word));
@@ -313,7 +330,7 @@ fn the_readme_works_as_written() {
         done.push(block.language);
     }
     reader.stop();
-    for language in ["sh", "console", "toml", "rust"] {
+    for &language in languages {
         assert!(done.iter().any(|l| l == language), "no {language} block");
     }
 }
