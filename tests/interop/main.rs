@@ -18,6 +18,7 @@ mod failover;
 mod grammar;
 mod helm;
 mod import;
+mod manual;
 mod monitoring;
 mod once;
 mod outages;
