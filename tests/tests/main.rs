@@ -13,6 +13,8 @@ mod operations;
 mod plugins;
 mod preload;
 mod release;
+#[path = "../releases/api/mod.rs"]
+mod released_api;
 mod repository;
 mod shards;
 mod slow;

@@ -1,4 +1,4 @@
-//! Plugins built against plugin API 1.0.0 (`tests/first-release`) work with the current kvd.
+//! Plugins built against plugin API 1.0.0 (`tests/releases/plugins`) work with the current kvd.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -24,7 +24,7 @@ fn sources() -> &'static Path {
         drop(fs::remove_dir_all(&folder));
         fs::create_dir_all(kit()).unwrap();
         let mut copy = Command::new("cp");
-        let from = repository().join("tests/first-release");
+        let from = repository().join("tests/releases/plugins");
         succeeds(&copy.arg("-r").arg(from).arg(&folder).output().unwrap());
         folder
     })
@@ -199,7 +199,7 @@ fn an_abi_layout_mismatch_is_refused_in_one_line() {
 /// Changing the frozen sources would change the compatibility promise.
 #[test]
 fn the_first_release_sources_are_unchanged() {
-    let folder = repository().join("tests/first-release");
+    let folder = repository().join("tests/releases/plugins");
     let mut files: Vec<PathBuf> = Vec::new();
     let mut folders = vec![folder.clone()];
     while let Some(next) = folders.pop() {
@@ -207,7 +207,7 @@ fn the_first_release_sources_are_unchanged() {
             let path = entry.unwrap().path();
             if path.is_dir() {
                 folders.push(path);
-            } else if path.file_name().is_some_and(|name| name != "README.md") {
+            } else {
                 files.push(path);
             }
         }

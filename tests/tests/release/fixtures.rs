@@ -1,4 +1,4 @@
-//! Opens the data directories and backups in `tests/fixtures`, which `tests/fixtures/create` wrote
+//! Opens the data directories and backups in `tests/releases/data`, which `tests/releases/data/create` wrote
 //! with each release's own binaries.
 
 use std::fs;
@@ -23,7 +23,7 @@ impl Fixture {
     pub(super) fn unpack(release: &str, name: &str) -> Self {
         eprintln!("fixture {release}/{name}");
         let temp = tempfile::tempdir().unwrap();
-        let archive = repository().join(format!("tests/fixtures/{release}/{name}.tar.gz"));
+        let archive = repository().join(format!("tests/releases/data/{release}/{name}.tar.gz"));
         let args = ["-xmzf", text(&archive), "-C", text(temp.path())];
         assert!(Command::new("tar").args(args).status().unwrap().success());
         Fixture(temp)

@@ -1,4 +1,4 @@
-//! The documents, indexes, deltas and deferred commands that `tests/fixtures/create` wrote at feature
+//! The documents, indexes, deltas and deferred commands that `tests/releases/data/create` wrote at feature
 //! level 10.
 
 use kvd_tests::{Node, done, shared, until};

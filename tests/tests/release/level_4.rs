@@ -1,4 +1,4 @@
-//! The collections, databases, scripts and users that `write_level_4` in `tests/fixtures/create`
+//! The collections, databases, scripts and users that `write_level_4` in `tests/releases/data/create`
 //! wrote.
 
 use kvd::resp::Reply;

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 /// Frozen copies of releases, which name the pages of their time.
-const FROZEN: [&str; 2] = ["tests/first-release/kvd-", "tests/tests/release/"];
+const FROZEN: [&str; 2] = ["tests/releases/plugins/kvd-", "tests/releases/api/"];
 
 fn root() -> &'static Path {
     Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap()

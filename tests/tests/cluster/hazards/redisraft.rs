@@ -353,12 +353,12 @@ fn copy(from: &Path, to: &Path) {
     }
 }
 
-/// In RedisRaft, an upgrade left all members unable to start. `tests/formats` has a data directory
+/// In RedisRaft, an upgrade left all members unable to start. `tests/releases/formats` has a data directory
 /// of every format so far: an identity, a log and a snapshot.
 #[test]
 fn a_directory_of_each_earlier_format_is_served() {
     let _shared = shared();
-    let formats = repository().join("tests/formats");
+    let formats = repository().join("tests/releases/formats");
     let mut found = 0;
     for format in fs::read_dir(formats).unwrap() {
         let format = format.unwrap().path();

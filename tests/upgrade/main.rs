@@ -1,11 +1,9 @@
-//! A rolling upgrade from an earlier release, under load. The script `upgrade` builds each release
+//! A rolling upgrade from an earlier release, under load. The script `run` builds each release
 //! and runs this.
 
 #![expect(clippy::disallowed_methods, reason = "real processes run in real time")]
 
-#[path = "rolling_upgrade/load.rs"]
 mod load;
-#[path = "rolling_upgrade/shards.rs"]
 mod shards;
 
 use std::path::{Path, PathBuf};
@@ -40,7 +38,7 @@ const NEW_WRITES: [&str; 14] = [
 ];
 
 fn release() -> PathBuf {
-    PathBuf::from(std::env::var_os("KVD_RELEASE_BUILT").expect("run tests/upgrade"))
+    PathBuf::from(std::env::var_os("KVD_RELEASE_BUILT").expect("run tests/upgrade/run"))
 }
 
 /// The cluster's feature level. Release 0.1.0 does not report it.
