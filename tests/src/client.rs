@@ -58,10 +58,6 @@ impl Client {
     }
 
     /// Sets the reply timeout. The default is [`PATIENCE`], without the time spent waiting for a CPU.
-    ///
-    /// # Panics
-    ///
-    /// The connection is broken.
     pub fn set_patience(&mut self, patience: Duration) {
         let set = self.stream.set_read_timeout(Some(patience));
         set.expect("a timeout can be set");
@@ -79,12 +75,16 @@ impl Client {
     }
 
     /// Sends a command and waits for its reply.
-    ///
-    /// # Panics
-    ///
-    /// The connection was closed or timed out.
     pub fn call<A: AsRef<[u8]>>(&mut self, args: &[A]) -> Reply {
         self.try_call(args).expect("the node answers")
+    }
+
+    /// Calls a command whose words are separated by spaces, and asserts that it succeeds.
+    #[track_caller]
+    pub fn run(&mut self, line: &str) -> Reply {
+        let reply = self.call(&crate::words(line));
+        assert!(!reply.is_error(), "{line:.80}: {reply:?}");
+        reply
     }
 
     /// Sends a command without waiting.
@@ -111,10 +111,6 @@ impl Client {
     }
 
     /// A second handle on the connection, for sending while replies are read.
-    ///
-    /// # Panics
-    ///
-    /// The socket could not be cloned.
     pub fn split_writer(&self) -> TcpStream {
         self.stream.try_clone().expect("a socket can be shared")
     }

@@ -1,5 +1,6 @@
 //! The harness for tests of whole nodes: builds kvd and its plugins once, starts them as real
-//! processes on free ports and in temporary directories, and speaks RESP to them.
+//! processes on free ports and in temporary directories, and speaks RESP to them. A function that
+//! cannot do what it says panics, which fails the test.
 
 #![allow(
     clippy::disallowed_methods,
@@ -20,6 +21,7 @@ pub mod sharded;
 pub mod shards;
 pub mod tls;
 pub mod workloads;
+pub mod writes;
 
 use std::fs::File;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -53,21 +55,7 @@ pub fn built() -> &'static Path {
             );
             return folder;
         }
-        let cargo = std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
-        let mut command = Command::new(cargo);
-        // Cargo sets these for the running test. ring's build script watches them, so they would
-        // rebuild it and kvd here, and again in the next outer build.
-        for (name, _) in std::env::vars_os() {
-            let text = name.to_string_lossy();
-            if text.starts_with("CARGO_PKG_")
-                || text.starts_with("CARGO_MANIFEST_")
-                || text == "OUT_DIR"
-            {
-                command.env_remove(&name);
-            }
-        }
-        let status = command
-            .current_dir(repository())
+        let status = cargo()
             // Including a test target selects the same features as the test build, so only the
             // binary itself still has to be built.
             .args(["build", "--locked", "--workspace"])
@@ -81,11 +69,23 @@ pub fn built() -> &'static Path {
     })
 }
 
+/// Cargo, in the root of the repository.
+pub fn cargo() -> Command {
+    let mut command = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
+    // Cargo sets these for the running test. ring's build script watches them, so they would
+    // rebuild it and kvd here, and again in the next outer build.
+    for (name, _) in std::env::vars_os() {
+        let prefixes = ["CARGO_PKG_", "CARGO_MANIFEST_", "OUT_DIR"];
+        let text = name.to_string_lossy();
+        if prefixes.iter().any(|prefix| text.starts_with(prefix)) {
+            command.env_remove(&name);
+        }
+    }
+    command.current_dir(repository());
+    command
+}
+
 /// The number in an environment variable, if it is set.
-///
-/// # Panics
-///
-/// The value is not a number.
 pub fn env_number(variable: &str) -> Option<u64> {
     let told = std::env::var(variable).ok();
     told.map(|told| told.parse().expect("a number"))
@@ -117,10 +117,6 @@ pub fn kit() -> PathBuf {
 }
 
 /// Copies a folder with all that is in it.
-///
-/// # Panics
-///
-/// A file cannot be copied.
 pub fn copy_folder(from: &Path, to: &Path) {
     std::fs::create_dir_all(to).unwrap();
     for entry in std::fs::read_dir(from).unwrap() {
@@ -134,6 +130,19 @@ pub fn copy_folder(from: &Path, to: &Path) {
     }
 }
 
+/// All files below a folder, in order.
+pub fn files_below(folder: &Path) -> Vec<PathBuf> {
+    let mut files = Vec::new();
+    for entry in std::fs::read_dir(folder).unwrap() {
+        match entry.unwrap().path() {
+            path if path.is_dir() => files.extend(files_below(&path)),
+            path => files.push(path),
+        }
+    }
+    files.sort();
+    files
+}
+
 /// The root of the repository.
 pub fn repository() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR"))
@@ -144,10 +153,6 @@ pub fn repository() -> PathBuf {
 
 /// A free port outside the ephemeral range, so that no outgoing connection can take it while a node
 /// restarts.
-///
-/// # Panics
-///
-/// None is left.
 pub fn free_port() -> u16 {
     const FIRST: u16 = 10_000;
     static NEXT: AtomicU16 = AtomicU16::new(0);
@@ -190,10 +195,6 @@ fn is_taken(host: IpAddr, port: u16) -> bool {
 }
 
 /// The free space on the file system of `path`.
-///
-/// # Panics
-///
-/// There is no such path.
 pub fn free_bytes(path: &Path) -> u64 {
     let stat = rustix::fs::statvfs(path).expect("the path is there");
     stat.f_bavail * stat.f_frsize
@@ -201,10 +202,6 @@ pub fn free_bytes(path: &Path) -> u64 {
 
 /// Polls `done` until it returns true, for at most [`PATIENCE`]. Time spent waiting for a CPU does
 /// not count.
-///
-/// # Panics
-///
-/// On timeout.
 pub fn until(what: &str, mut done: impl FnMut() -> bool) {
     if done() {
         return;
@@ -234,10 +231,6 @@ impl Drop for StopAtEnd<'_> {
 
 /// Sends SIGSTOP, and waits until every thread has stopped. The signal reaches one thread first, and
 /// the others go on serving until that one is scheduled.
-///
-/// # Panics
-///
-/// The process has been reaped.
 pub fn stop_process(child: &Child) {
     use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, kill_process, waitid};
     let pid = Pid::from_child(child);
@@ -247,10 +240,6 @@ pub fn stop_process(child: &Child) {
 }
 
 /// One INFO field of the node at `addr`; `None` if the node does not reply or lacks the field.
-///
-/// # Panics
-///
-/// INFO is not answered with text.
 pub fn info_of(addr: &str, field: &str) -> Option<String> {
     let mut client = Client::connect(addr).ok()?;
     // Most waits poll these fields, and all sections take many times as long to render.
@@ -388,10 +377,6 @@ impl Node {
     }
 
     /// Waits until its log has `part`. A thread writes the log, so a line may follow the reply.
-    ///
-    /// # Panics
-    ///
-    /// On timeout.
     pub fn await_log(&self, part: &str) {
         until(&format!("the log has '{part}'"), || {
             self.log().contains(part)
@@ -399,10 +384,6 @@ impl Node {
     }
 
     /// Starts the process without waiting for it to serve.
-    ///
-    /// # Panics
-    ///
-    /// It runs already, or cannot be started.
     pub fn spawn(&mut self) {
         assert!(self.process.is_none(), "the node runs already");
         let log = File::options()
@@ -436,10 +417,6 @@ impl Node {
     }
 
     /// Starts the process and waits until it answers PING.
-    ///
-    /// # Panics
-    ///
-    /// The node does not reply in time.
     pub fn start(&mut self) {
         self.spawn();
         until("the node answers PING", || {
@@ -471,10 +448,6 @@ impl Node {
     }
 
     /// Sends SIGTERM and returns the exit code.
-    ///
-    /// # Panics
-    ///
-    /// The process does not exit.
     pub fn terminate(&mut self) -> Option<i32> {
         self.process.as_ref()?;
         self.signal(rustix::process::Signal::TERM);
@@ -486,19 +459,11 @@ impl Node {
     }
 
     /// SIGSTOP: the process does nothing until [`Self::resume`].
-    ///
-    /// # Panics
-    ///
-    /// The node is not running.
     pub fn pause(&self) {
         stop_process(self.process.as_ref().expect("a process that was started"));
     }
 
     /// SIGCONT.
-    ///
-    /// # Panics
-    ///
-    /// The node is not running.
     pub fn resume(&self) {
         self.signal(rustix::process::Signal::CONT);
     }
@@ -516,19 +481,11 @@ impl Node {
     }
 
     /// Opens a client connection.
-    ///
-    /// # Panics
-    ///
-    /// The connection fails.
     pub fn client(&self) -> Client {
         Client::connect(&self.addr()).expect("the node accepts a connection")
     }
 
     /// Makes the node reply with errors, instead of closing its clients, while it has no quorum.
-    ///
-    /// # Panics
-    ///
-    /// The node is not running.
     pub fn keep_clients_when_cut_off(&self) {
         let set = ["CONFIG", "SET", "disconnect-when-cut-off", "no"];
         assert_eq!(self.client().call(&set), Reply::Ok);
@@ -540,10 +497,6 @@ impl Node {
     }
 
     /// One numeric field of INFO.
-    ///
-    /// # Panics
-    ///
-    /// The field is absent or not a number.
     pub fn info_number(&self, field: &str) -> u64 {
         self.info(field)
             .unwrap_or_else(|| panic!("INFO has no {field}"))
@@ -552,10 +505,6 @@ impl Node {
     }
 
     /// `DEBUG DIGEST`.
-    ///
-    /// # Panics
-    ///
-    /// The answer is not a digest.
     pub fn digest(&self) -> String {
         match self.client().call(&["DEBUG", "DIGEST"]) {
             Reply::Bulk(digest) => String::from_utf8(digest.to_vec()).expect("hex digits"),
@@ -575,10 +524,6 @@ impl Drop for Node {
 }
 
 /// Runs kvd until it exits by itself.
-///
-/// # Panics
-///
-/// It cannot be started.
 pub fn kvd(args: &[&str]) -> Output {
     Command::new(built().join("kvd"))
         .args(args)
@@ -587,19 +532,11 @@ pub fn kvd(args: &[&str]) -> Output {
 }
 
 /// A path as an argument.
-///
-/// # Panics
-///
-/// It is not UTF-8.
 pub fn text(path: &Path) -> &str {
     path.to_str().expect("a path of the tests is UTF-8")
 }
 
 /// Runs kvd, which must succeed, and returns what it prints.
-///
-/// # Panics
-///
-/// The command fails.
 #[track_caller]
 pub fn done(args: &[&str]) -> String {
     let output = kvd(args);
@@ -610,10 +547,6 @@ pub fn done(args: &[&str]) -> String {
 
 /// Runs kvd, which must fail with this exit code and one line that contains `part`, optionally
 /// followed by a hint.
-///
-/// # Panics
-///
-/// The exit code or the output differs.
 #[track_caller]
 pub fn refused(args: &[&str], code: i32, part: &str) {
     let output = kvd(args);
@@ -632,25 +565,19 @@ pub fn refused(args: &[&str], code: i32, part: &str) {
 }
 
 /// Bootstraps a cluster of the given backends; the first node leads at first.
-///
-/// # Panics
-///
-/// A node does not start or is not added.
 pub fn cluster(root: &Path, backends: &[&str]) -> Vec<Node> {
-    let mut nodes: Vec<Node> = backends
-        .iter()
-        .enumerate()
-        .map(|(n, backend)| Node::new(root, &format!("node{n}"), backend))
-        .collect();
+    cluster_with(root, backends, &[])
+}
+
+/// A [`cluster`] whose nodes have these flags.
+pub fn cluster_with(root: &Path, backends: &[&str], flags: &[&str]) -> Vec<Node> {
+    let node = |n: usize| Node::new(root, &format!("node{n}"), backends[n]).with(flags);
+    let mut nodes: Vec<Node> = (0..backends.len()).map(node).collect();
     join(&mut nodes);
     nodes
 }
 
 /// Starts nodes that are called `node0` and so on, and adds them to the cluster of the first.
-///
-/// # Panics
-///
-/// A node does not start or is not added.
 pub fn join(nodes: &mut [Node]) {
     for node in &mut *nodes {
         node.start();
@@ -668,10 +595,6 @@ pub fn join(nodes: &mut [Node]) {
 }
 
 /// Waits until all nodes have applied the same entry, and returns the digest that they share.
-///
-/// # Panics
-///
-/// They do not catch up, or their contents differ.
 #[track_caller]
 pub fn assert_equal_replicas(nodes: &[Node]) -> String {
     let mut digests = Vec::new();
@@ -691,10 +614,6 @@ pub fn assert_equal_replicas(nodes: &[Node]) -> String {
 }
 
 /// Waits for a leader and returns its index.
-///
-/// # Panics
-///
-/// No leader is elected in time.
 pub fn leader(nodes: &[Node]) -> usize {
     let mut found = None;
     until("a leader is elected", || {
@@ -704,4 +623,41 @@ pub fn leader(nodes: &[Node]) -> usize {
         found.is_some()
     });
     found.expect("a leader was found")
+}
+
+/// Makes the member `n` the leader.
+pub fn transfer_leadership(nodes: &[Node], n: usize) {
+    until("leadership has moved", || {
+        drop(
+            nodes[n]
+                .client()
+                .try_call(&["RAFT.TRANSFER_LEADER", &format!("node{n}")]),
+        );
+        leader(nodes) == n
+    });
+}
+
+/// Waits for a leader and returns another member.
+pub fn follower(nodes: &[Node]) -> &Node {
+    &nodes[(leader(nodes) + 1) % nodes.len()]
+}
+
+/// Asserts that the reply is an error with `part` in it.
+#[track_caller]
+pub fn assert_error(reply: Reply, part: &str) {
+    let has_part = matches!(&reply, Reply::Error(text) if text.contains(part));
+    assert!(has_part, "{part}: {reply:?}");
+}
+
+/// Asserts that a program's output has all of `parts`.
+#[track_caller]
+pub fn assert_says(said: &str, parts: &[&str]) {
+    for part in parts {
+        assert!(said.contains(part), "{part}: {said}");
+    }
+}
+
+/// Splits a command at its spaces.
+pub fn words(line: &str) -> Vec<&str> {
+    line.split(' ').collect()
 }

@@ -9,10 +9,6 @@ use kvd::resp::Reply;
 use crate::{Client, Node, join, until};
 
 /// Starts a cluster of `members` nodes in the folder `shardN` of `root`. It is not a shard yet.
-///
-/// # Panics
-///
-/// A node does not start.
 pub fn start(root: &Path, number: usize, members: usize, flags: &[&str]) -> Vec<Node> {
     let dir = root.join(format!("shard{number}"));
     std::fs::create_dir_all(&dir).expect("the folder can be made");
@@ -23,10 +19,6 @@ pub fn start(root: &Path, number: usize, members: usize, flags: &[&str]) -> Vec<
 }
 
 /// Starts `count` shards, named `shard0` and so on, with equal ranges of slots in that order.
-///
-/// # Panics
-///
-/// A node does not start, or a step is refused.
 pub fn even(root: &Path, count: usize, members: usize, flags: &[&str]) -> Vec<Vec<Node>> {
     let shards = Vec::from_iter((0..count).map(|n| start(root, n, members, flags)));
     for (n, shard) in shards.iter().enumerate().skip(1) {
@@ -47,10 +39,6 @@ pub fn even(root: &Path, count: usize, members: usize, flags: &[&str]) -> Vec<Ve
 }
 
 /// Adds the cluster of `new` to the shards of `to`, and returns its name.
-///
-/// # Panics
-///
-/// It is refused.
 #[track_caller]
 pub fn add(to: &Node, new: &Node) -> String {
     match to.client().call(&["SHARD", "ADD", &new.raft_addr()]) {
@@ -60,10 +48,6 @@ pub fn add(to: &Node, new: &Node) -> String {
 }
 
 /// Moves slots from the shard of `from`, in as many moves as it takes.
-///
-/// # Panics
-///
-/// A move is refused.
 #[track_caller]
 pub fn move_slots(from: &Node, mut first: u16, last: u16, to: &str) {
     let mut client = from.client();
@@ -84,10 +68,6 @@ pub fn move_slots(from: &Node, mut first: u16, last: u16, to: &str) {
 }
 
 /// SHARD STATUS.
-///
-/// # Panics
-///
-/// The node does not answer with its JSON.
 pub fn status(node: &Node) -> ShardsStatus {
     match node.client().call(&["SHARD", "STATUS"]) {
         Reply::Bulk(json) => serde_json::from_slice(&json).expect("the status is valid"),
@@ -111,10 +91,6 @@ impl Follower {
     }
 
     /// The first reply that is neither MOVED nor TRYAGAIN.
-    ///
-    /// # Panics
-    ///
-    /// A node does not answer, or the redirects do not end.
     pub fn call<A: AsRef<[u8]>>(&mut self, args: &[A]) -> Reply {
         let (mut addr, mut reply) = (self.first.clone(), Reply::Null);
         until("the redirects end", || {

@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 
 use kvd::raft::entry::FEATURE_LEVEL;
 use kvd::resp::Reply;
-use kvd_tests::{Node, alone, built, join, leader, until};
+use kvd_tests::{Node, alone, built, join, leader, transfer_leadership, until};
 
 use self::load::Load;
 
@@ -45,15 +45,6 @@ fn release() -> PathBuf {
 fn level_of(node: &Node) -> u64 {
     let level = node.info("raft_feature_level");
     level.map_or(1, |level| level.parse().unwrap())
-}
-
-fn transfer_leadership(nodes: &[Node], n: usize) {
-    until("leadership has moved", || {
-        nodes[n]
-            .client()
-            .call(&["RAFT.TRANSFER_LEADER", &format!("node{n}")]);
-        leader(nodes) == n
-    });
 }
 
 /// Lets each member lead while every client makes progress, then compares the replicas.

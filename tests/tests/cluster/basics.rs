@@ -2,7 +2,7 @@
 
 use kvd::resp::Reply;
 use kvd_tests::{
-    Client, Node, assert_equal_replicas, cluster, join, leader, rounds, shared, until,
+    Client, Node, assert_equal_replicas, assert_error, cluster, join, leader, rounds, shared, until,
 };
 
 #[test]
@@ -34,10 +34,10 @@ fn join_is_idempotent_and_refuses_a_node_with_data() {
     let mut full = Node::new(temp.path(), "full", "redb");
     full.start();
     assert_eq!(full.client().call(&["SET", "own", "data"]), Reply::Ok);
-    match nodes[0].client().call(&["JOIN", "full", &full.raft_addr()]) {
-        Reply::Error(text) => assert!(text.contains("holds data of its own"), "{text}"),
-        other => panic!("{other:?}"),
-    }
+    assert_error(
+        nodes[0].client().call(&["JOIN", "full", &full.raft_addr()]),
+        "holds data of its own",
+    );
     assert_eq!(full.client().call(&["GET", "own"]), Reply::bulk("data"));
     assert_eq!(nodes[0].client().call(&["SET", "still", "here"]), Reply::Ok);
 }
@@ -365,10 +365,7 @@ fn a_learner_serves_reads_and_does_not_count_for_quorum() {
     assert_eq!(nodes[2].client().call(&["GET", "a"]), Reply::bulk("2"));
     // As a voter, it forms a majority of three with one other member.
     assert_eq!(client.call(&["JOIN", "replica", &addr]), Reply::Ok);
-    match client.call(&join) {
-        Reply::Error(text) => assert!(text.contains("is a voter already"), "{text}"),
-        other => panic!("{other:?}"),
-    }
+    assert_error(client.call(&join), "is a voter already");
     nodes[0].kill();
     assert_eq!(nodes[2].client().call(&["SET", "a", "3"]), Reply::Ok);
 }

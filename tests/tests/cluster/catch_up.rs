@@ -7,27 +7,15 @@ use std::time::Duration;
 
 use kvd::resp::Reply;
 use kvd_tests::patience::Patience;
-use kvd_tests::{Node, assert_equal_replicas, leader, pause, rounds, shared, until, variants};
+use kvd_tests::{
+    Node, assert_equal_replicas, cluster_with, leader, pause, rounds, shared, until, variants,
+};
 
 use crate::preload::preload;
 
 /// A small log, so that it is purged while a member is down.
 fn small_logs(root: &Path, backends: &[&str]) -> Vec<Node> {
-    let mut nodes: Vec<Node> = backends
-        .iter()
-        .enumerate()
-        .map(|(n, backend)| {
-            Node::new(root, &format!("node{n}"), backend).with(&["--max-log-bytes", "100000"])
-        })
-        .collect();
-    for node in &mut nodes {
-        node.start();
-    }
-    for n in 1..nodes.len() {
-        let (name, addr) = (format!("node{n}"), nodes[n].raft_addr());
-        assert_eq!(nodes[0].client().call(&["JOIN", &name, &addr]), Reply::Ok);
-    }
-    nodes
+    cluster_with(root, backends, &["--max-log-bytes", "100000"])
 }
 
 /// Writes until the leader has purged its log beyond entry `index`.

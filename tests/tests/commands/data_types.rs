@@ -2,7 +2,7 @@
 
 use kvd::resp::Reply;
 use kvd_tests::{
-    Client, Node, assert_equal_replicas, cluster, done, join, leader, shared, text, until,
+    Client, Node, assert_equal_replicas, cluster, done, join, leader, shared, text, until, words,
 };
 
 /// Enough elements for several pages.
@@ -18,20 +18,10 @@ const TYPES: [(&str, &str); 6] = [
     ("SETBIT bitmap #000 1", "BITCOUNT bitmap"),
 ];
 
-fn words(command: &str) -> Vec<&str> {
-    command.split(' ').collect()
-}
-
-fn call(client: &mut Client, command: &str) -> Reply {
-    let reply = client.call(&words(command));
-    assert!(!reply.is_error(), "{command:.80}: {reply:?}");
-    reply
-}
-
 /// Writes one key of each type to database 3.
 pub(crate) fn write_every_type(node: &Node) {
     let mut client = node.client();
-    call(&mut client, "SELECT 3");
+    client.run("SELECT 3");
     for (write, _) in TYPES {
         for n in 1..=ELEMENTS {
             client
@@ -40,26 +30,20 @@ pub(crate) fn write_every_type(node: &Node) {
         }
         (0..ELEMENTS).for_each(|_| assert!(!client.receive().unwrap().is_error(), "{write}"));
     }
-    call(&mut client, "XGROUP CREATE stream group 0");
-    call(
-        &mut client,
-        "XREADGROUP GROUP group worker STREAMS stream >",
-    );
+    client.run("XGROUP CREATE stream group 0");
+    client.run("XREADGROUP GROUP group worker STREAMS stream >");
 }
 
 pub(crate) fn assert_has_every_type(node: &Node) {
     let mut client = node.client();
-    call(&mut client, "SELECT 3");
-    assert_eq!(call(&mut client, "DBSIZE"), Reply::Int(TYPES.len() as i64));
+    client.run("SELECT 3");
+    assert_eq!(client.run("DBSIZE"), Reply::Int(TYPES.len() as i64));
     for (_, count) in TYPES {
-        assert_eq!(call(&mut client, count), Reply::Int(ELEMENTS), "{count}");
+        assert_eq!(client.run(count), Reply::Int(ELEMENTS), "{count}");
     }
-    assert_eq!(
-        call(&mut client, "LINDEX list 149"),
-        Reply::bulk("element-150")
-    );
-    assert_eq!(call(&mut client, "ZRANK zset member-150"), Reply::Int(149));
-    let pending = call(&mut client, "XPENDING stream group");
+    assert_eq!(client.run("LINDEX list 149"), Reply::bulk("element-150"));
+    assert_eq!(client.run("ZRANK zset member-150"), Reply::Int(149));
+    let pending = client.run("XPENDING stream group");
     assert!(
         matches!(&pending, Reply::Array(summary) if summary[0] == Reply::Int(ELEMENTS)),
         "{pending:?}"
@@ -85,11 +69,8 @@ fn every_type_survives_a_snapshot_a_crash_and_a_backup_on_mixed_engines() {
         nodes[0].client(),
     );
     until("the log is purged", || {
-        call(
-            &mut client,
-            &format!("RPUSH garbage {}", "x".repeat(40_000)),
-        );
-        call(&mut client, "DEL garbage");
+        client.run(&format!("RPUSH garbage {}", "x".repeat(40_000)));
+        client.run("DEL garbage");
         nodes[leader(&nodes[..2])].info_number("raft_purged_index") > written
     });
     nodes[2].start();
@@ -141,7 +122,7 @@ fn collection_space_is_reclaimed_after_any_kind_of_removal() {
         "SELECT 1",
         "FLUSHDB",
     ] {
-        call(&mut client, command);
+        client.run(command);
     }
     nodes[0].kill();
     nodes[0].start();
@@ -162,19 +143,19 @@ fn hash_fields_expire_on_an_idle_cluster() {
     let temp = tempfile::tempdir().unwrap();
     let nodes = cluster(temp.path(), &["redb", "memory"]);
     let (mut client, mut subscriber) = (nodes[1].client(), nodes[1].client());
-    call(&mut subscriber, "SUBSCRIBE __keyevent@7__:hexpired");
+    subscriber.run("SUBSCRIBE __keyevent@7__:hexpired");
     for command in [
         "CONFIG SET notify-keyspace-events EA",
         "SELECT 7",
         "HSET hash kept 1 gone 2",
         "HPEXPIRE hash 50 FIELDS 1 gone",
     ] {
-        call(&mut client, command);
+        client.run(command);
     }
     let message = ["message", "__keyevent@7__:hexpired", "hash"].map(Reply::bulk);
     assert_eq!(subscriber.receive().unwrap(), Reply::Array(message.into()));
     assert_eq!(
-        call(&mut client, "HKEYS hash"),
+        client.run("HKEYS hash"),
         Reply::Array(vec![Reply::bulk("kept")])
     );
 }
@@ -185,10 +166,7 @@ fn short_and_long_range_reads_keep_their_order_in_a_pipeline() {
     let temp = tempfile::tempdir().unwrap();
     let nodes = cluster(temp.path(), &["redb"]);
     let (mut client, element) = (nodes[0].client(), "e".repeat(50_000));
-    call(
-        &mut client,
-        &format!("RPUSH list{}", format!(" {element}").repeat(4)),
-    );
+    client.run(&format!("RPUSH list{}", format!(" {element}").repeat(4)));
     let hits = nodes[0].info_number("keyspace_hits");
     client
         .send_raw(b"LRANGE list 0 0\r\nLLEN\r\nLRANGE list 0 -1\r\nLLEN list\r\n")

@@ -18,25 +18,19 @@ const EXTEND: &str = "
     redis.call('SET', 'goes', 1, 'PX', 1000)
     return redis.call('PEXPIRE', 'goes', 2000)";
 
-fn call(client: &mut Client, command: &str) -> Reply {
-    let reply = client.call(&command.split(' ').collect::<Vec<_>>());
-    assert!(!reply.is_error(), "{command}: {reply:?}");
-    reply
-}
-
 #[test]
 fn extended_keys_outlive_their_first_ttl_unnoticed_and_the_ticks_end() {
     let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
     let mut nodes = cluster(temp.path(), &["redb", "memory", "fjall"]);
     let [mut client, mut events, mut tracker] = [0; 3].map(|_| nodes[1].client());
-    call(&mut client, "CONFIG SET notify-keyspace-events Ex");
-    call(&mut events, "SUBSCRIBE __keyevent@0__:expired");
+    client.run("CONFIG SET notify-keyspace-events Ex");
+    events.run("SUBSCRIBE __keyevent@0__:expired");
     let extended = client.call(&["EVAL", EXTEND, "0", &KEYS.to_string()]);
     assert_eq!(extended, Reply::Int(1));
-    call(&mut client, "WATCH stays:1");
+    client.run("WATCH stays:1");
     for command in ["HELLO 3", "CLIENT TRACKING ON", "GET stays:1"] {
-        call(&mut tracker, command);
+        tracker.run(command);
     }
     nodes[2].kill();
     nodes[2].start();
@@ -44,12 +38,12 @@ fn extended_keys_outlive_their_first_ttl_unnoticed_and_the_ticks_end() {
     let message = ["message", "__keyevent@0__:expired", "goes"].map(Reply::bulk);
     assert_eq!(events.receive().unwrap(), Reply::Array(message.into()));
     for node in &nodes {
-        assert_eq!(call(&mut node.client(), "DBSIZE"), Reply::Int(KEYS));
+        assert_eq!(node.client().run("DBSIZE"), Reply::Int(KEYS));
     }
     // An invalidation would come before the reply.
-    assert_eq!(call(&mut tracker, "EXISTS stays:2"), Reply::Int(1));
-    call(&mut client, "MULTI");
-    assert_eq!(call(&mut client, "EXEC"), Reply::Array(Vec::new()));
+    assert_eq!(tracker.run("EXISTS stays:2"), Reply::Int(1));
+    client.run("MULTI");
+    assert_eq!(client.run("EXEC"), Reply::Array(Vec::new()));
     until("the leader stops ticking", || {
         let before = nodes[0].info_number("raft_last_log_index");
         thread::sleep(Duration::from_millis(500));
@@ -57,7 +51,7 @@ fn extended_keys_outlive_their_first_ttl_unnoticed_and_the_ticks_end() {
     });
 
     // Leave early rows for the snapshot.
-    call(&mut client, "EXPIRE stays:1 7200");
+    client.run("EXPIRE stays:1 7200");
     assert_equal_replicas(&nodes);
     assert_eq!(nodes[0].terminate(), Some(0));
     done(&["data", "verify", text(&nodes[0].dir)]);

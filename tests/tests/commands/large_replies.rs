@@ -3,22 +3,12 @@
 use std::path::Path;
 
 use kvd::resp::Reply;
-use kvd_tests::{Client, Node, request, shared, until};
+use kvd_tests::{Client, Node, request, shared, until, words};
 use rand::SeedableRng as _;
 use rand::distr::{Alphanumeric, SampleString as _};
 use rand::rngs::StdRng;
 
 use super::limits::peak_memory_mib;
-
-fn words(line: &str) -> Vec<&str> {
-    line.split(' ').collect()
-}
-
-fn run(client: &mut Client, line: &str) -> Reply {
-    let reply = client.call(&words(line));
-    assert!(!reply.is_error(), "{reply:?}");
-    reply
-}
 
 fn text(n: usize, bytes: usize) -> String {
     format!("{n}{}", "x".repeat(bytes))
@@ -57,16 +47,16 @@ fn spooled_replies_equal_those_of_a_transaction() {
         let mut client = node.client();
         for n in 0..40 {
             let (long, name) = (text(n, 20_000), text(n, 15_000));
-            run(&mut client, &format!("RPUSH list {long}"));
-            run(&mut client, &format!("SADD set {name}"));
-            run(&mut client, &format!("ZADD zset {n}.5 {name}"));
-            run(&mut client, &format!("XADD stream * field {long}"));
-            run(&mut client, &format!("SET {name} 1"));
+            client.run(&format!("RPUSH list {long}"));
+            client.run(&format!("SADD set {name}"));
+            client.run(&format!("ZADD zset {n}.5 {name}"));
+            client.run(&format!("XADD stream * field {long}"));
+            client.run(&format!("SET {name} 1"));
         }
         let long = text(0, 600_000);
-        run(&mut client, &format!("HSET hash 1 {long} 2 {long}"));
-        run(&mut client, &format!("SET string {long}"));
-        run(&mut client, "CONFIG SET maxmemory 1mb");
+        client.run(&format!("HSET hash 1 {long} 2 {long}"));
+        client.run(&format!("SET string {long}"));
+        client.run("CONFIG SET maxmemory 1mb");
 
         // With `keymiss` events, cheap reads take another path.
         for (mut client, protocol, events) in [(client, "2", "Em"), (node.tls_client(), "3", "")] {
@@ -74,9 +64,9 @@ fn spooled_replies_equal_those_of_a_transaction() {
             let reply = client.call(&["CONFIG", "SET", "notify-keyspace-events", events]);
             assert_eq!(reply, Reply::Ok);
             for line in ["MULTI"].iter().chain(&reads) {
-                run(&mut client, line);
+                client.run(line);
             }
-            let Reply::Array(expected) = run(&mut client, "EXEC") else {
+            let Reply::Array(expected) = client.run("EXEC") else {
                 panic!("a transaction answers an array");
             };
             let skipped = ["CLIENT REPLY SKIP", "LRANGE list 0 -1"];
@@ -106,7 +96,7 @@ fn node_with_log(root: &Path, min_free_bytes: Option<&str>) -> Node {
     let mut client = node.client();
     for first in (0..LOG_LEN).step_by(20) {
         let elements: Vec<_> = (first..first + 20).map(log_element).collect();
-        run(&mut client, &format!("RPUSH log {}", elements.join(" ")));
+        client.run(&format!("RPUSH log {}", elements.join(" ")));
     }
     assert_eq!(node.terminate(), Some(0));
     node.set_env("KVD_MIN_FREE_BYTES", min_free_bytes);
@@ -135,8 +125,8 @@ fn clients_that_do_not_read_hold_disk_space_and_little_memory() {
     let node = node_with_log(temp.path(), None);
     let before_mib = peak_memory_mib(&node);
     let mut clients = [(); 4].map(|()| node.client());
-    run(&mut clients[0], "HELLO 3");
-    run(&mut clients[0], "CLIENT TRACKING ON");
+    clients[0].run("HELLO 3");
+    clients[0].run("CLIENT TRACKING ON");
     let medium_replies = request(&["LRANGE", "log", "0", "19"]).repeat(100);
     clients[0].send(&["LRANGE", "log", "0", "-1"]).unwrap();
     clients[1].send(&["LRANGE", "log", "0", "-1"]).unwrap();
@@ -150,7 +140,7 @@ fn clients_that_do_not_read_hold_disk_space_and_little_memory() {
     assert!(grown_mib < 40, "the peak grew by {grown_mib} MiB");
     assert!(node.info_number("reply_spool_bytes") > 60 << 20);
 
-    run(&mut node.client(), "DEL log");
+    node.client().run("DEL log");
     assert!(clients[0].receive().unwrap() == log_start(LOG_LEN));
     assert!(matches!(clients[0].receive().unwrap(), Reply::Push(_)));
     drop(clients);
@@ -163,14 +153,14 @@ fn on_a_full_disk_a_reply_may_take_half_of_the_budget() {
     let temp = tempfile::tempdir().unwrap();
     let node = node_with_log(temp.path(), Some("1000000000000000"));
     let mut client = node.client();
-    assert!(run(&mut client, "LRANGE log 0 199") == log_start(200));
+    assert!(client.run("LRANGE log 0 199") == log_start(200));
     let Reply::Error(text) = client.call(&["LRANGE", "log", "0", "-1"]) else {
         panic!("the reply is not refused");
     };
     assert!(text.contains("too little disk space"), "{text}");
     await_release(&node);
-    run(&mut client, "CONFIG SET maxmemory 128mb");
-    assert!(run(&mut client, "LRANGE log 0 -1") == log_start(LOG_LEN));
+    client.run("CONFIG SET maxmemory 128mb");
+    assert!(client.run("LRANGE log 0 -1") == log_start(LOG_LEN));
 }
 
 #[test]
@@ -189,7 +179,7 @@ fn on_a_full_disk_a_single_value_of_any_size_is_answered() {
         format!("XADD stream 1{fields}"),
         format!("JSON.SET document $ \"{long}\""),
     ] {
-        run(&mut node.client(), &write);
+        node.client().run(&write);
     }
     let reads = [
         "GET string",
@@ -212,7 +202,7 @@ fn on_a_full_disk_a_single_value_of_any_size_is_answered() {
         "DUMP stream",
         "DUMP document",
     ];
-    let expected = reads.map(|line| run(&mut node.client(), line));
+    let expected = reads.map(|line| node.client().run(line));
     assert_eq!(node.terminate(), Some(0));
     let mut node = node.with(&["--maxmemory=1mb", "--min-free-bytes=1000000000000000"]);
     node.start();

@@ -5,7 +5,7 @@ use std::net::TcpStream;
 use std::time::Duration;
 
 use kvd::resp::Reply;
-use kvd_tests::{Node, cluster, leader, request, shared};
+use kvd_tests::{Node, cluster, follower, leader, request, shared};
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 
@@ -32,10 +32,6 @@ const TEXTS: [&str; 18] = [
     "BUSY Redis is busy running a script.",
     "TIMEOUT no majority answered in time",
 ];
-
-fn follower(nodes: &[Node]) -> &Node {
-    &nodes[(leader(nodes) + 1) % nodes.len()]
-}
 
 #[test]
 fn an_error_with_any_text_keeps_the_writes_before_it() {

@@ -6,7 +6,10 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use kvd::outcome::{Fate, fate};
 use kvd::resp::Reply;
-use kvd_tests::{Client, Node, assert_equal_replicas, done, join, leader, shared, text, until};
+use kvd_tests::{
+    Client, Node, assert_equal_replicas, assert_error, cluster_with, done, follower, join, leader,
+    shared, text, until,
+};
 
 use crate::dialogue::{Dialogue as _, shown};
 
@@ -15,27 +18,11 @@ const LIBRARY: &str = "#!lua name=lib
 redis.register_function('add', function(keys) return redis.call('incr', keys[1]) end)";
 
 pub(crate) fn start(root: &Path, count: usize, flags: &[&str]) -> Vec<Node> {
-    let mut nodes: Vec<Node> = (0..count)
-        .map(|n| Node::new(root, &format!("node{n}"), "redb").with(flags))
-        .collect();
-    join(&mut nodes);
-    nodes
-}
-
-pub(crate) fn follower(nodes: &[Node]) -> &Node {
-    &nodes[(leader(nodes) + 1) % nodes.len()]
+    cluster_with(root, &vec!["redb"; count], flags)
 }
 
 fn load(client: &mut Client, body: &str) -> String {
     shown(&client.call(&["SCRIPT", "LOAD", body]))
-}
-
-#[track_caller]
-pub(crate) fn assert_error(reply: Reply, part: &str) {
-    assert!(
-        matches!(&reply, Reply::Error(text) if text.contains(part)),
-        "{reply:?}"
-    );
 }
 
 #[test]

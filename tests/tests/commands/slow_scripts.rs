@@ -1,9 +1,11 @@
 //! Long-running scripts: which commands wait, which get BUSY, and how the scripts end.
 
 use kvd::resp::Reply;
-use kvd_tests::{Client, Node, assert_equal_replicas, leader, shared, until};
+use kvd_tests::{
+    Client, Node, assert_equal_replicas, assert_error, follower, leader, shared, until,
+};
 
-use crate::commands::scripting::{assert_error, follower, start};
+use crate::commands::scripting::start;
 use crate::dialogue::{Dialogue as _, shown};
 
 const ENDLESS: &str = r#"EVAL "redis.call('set', 'lost', 1) while true do end" 0"#;

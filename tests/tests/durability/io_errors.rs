@@ -6,9 +6,9 @@ use std::path::{Path, PathBuf};
 
 use kvd::exit;
 use kvd::resp::Reply;
+use kvd_tests::writes::{Writes, survive};
 use kvd_tests::{Client, Node, join, leader, shared, until, variants};
 
-use crate::durability::crash::{Writes, survive};
 use crate::preload::preload;
 
 /// A node whose disk can be made to fail.

@@ -25,7 +25,7 @@ fn started(root: &Path, flags: &[&str]) -> (Node, String) {
 }
 
 /// Waits until everything is archived, and returns the last index.
-pub(super) fn archived(node: &Node) -> u64 {
+pub(crate) fn archived(node: &Node) -> u64 {
     let applied = node.info_number("raft_applied_index");
     until("the archive has caught up", || {
         node.info_number("archive_index") >= applied

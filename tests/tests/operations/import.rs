@@ -50,7 +50,7 @@ pub(crate) fn import(node: &Node, file: &[u8], flags: &[&str], code: i32, parts:
     );
 }
 
-fn await_status(node: &Node, part: &str) {
+pub(crate) fn await_import(node: &Node, part: &str) {
     until(part, || {
         shown(&node.client().call(&["IMPORT", "STATUS"])).contains(part)
     });
@@ -447,7 +447,7 @@ fn a_stream_that_breaks_anywhere_is_applied_exactly_once() {
         &format!("PSYNC a {}", offset + 41),
         &[b"+CONTINUE b\r\n", &transaction[40..60]],
     );
-    await_status(node, &format!("position b {offset} 2"));
+    await_import(node, &format!("position b {offset} 2"));
     node.client().asks("DBSIZE; SELECT 2; GET n", "0; OK; 1");
     importer.interrupt();
     importer.says("repeat the command to resume");

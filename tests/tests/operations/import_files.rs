@@ -18,7 +18,7 @@ const BASE: &str = "my app.aof.2.base.rdb";
 const MODULE: &[u8] = b"\x07\x03doc\x81\x4d\xe2\x52\x38\xdf\x91\x2c\x03\x05\x02{}\x00";
 
 /// Commands, separated by `; `, as Redis logs them.
-fn aof(lines: &str) -> Vec<u8> {
+pub(super) fn aof(lines: &str) -> Vec<u8> {
     let command = |line: &str| request(&Vec::from_iter(line.split(' ')));
     Vec::from_iter(lines.split("; ").flat_map(command))
 }

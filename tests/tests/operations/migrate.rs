@@ -5,12 +5,11 @@ use std::path::{Path, PathBuf};
 
 use kvd::exit;
 use kvd::resp::Reply;
+use kvd_tests::writes::{Writes, survive};
 use kvd_tests::{
-    Client, Node, assert_equal_replicas, cluster, done, kvd, leader, refused, shared, text, until,
-    variants,
+    Client, Node, assert_equal_replicas, cluster, done, files_below, kvd, leader, refused, shared,
+    text, until, variants,
 };
-
-use crate::durability::crash::{Writes, survive};
 
 /// Migrates a stopped node to a sibling directory on another engine, which later starts use.
 fn migrate(node: &mut Node, backend: &str) -> String {
@@ -35,18 +34,8 @@ fn value<'a>(printed: &'a str, name: &str) -> &'a str {
 
 /// Every file of a directory, with its contents.
 fn files(dir: &Path) -> Vec<(PathBuf, Vec<u8>)> {
-    let mut found = Vec::new();
-    for entry in fs::read_dir(dir).unwrap() {
-        let path = entry.unwrap().path();
-        if path.is_dir() {
-            found.extend(files(&path));
-        } else {
-            let bytes = fs::read(&path).unwrap();
-            found.push((path, bytes));
-        }
-    }
-    found.sort();
-    found
+    let read = |path: PathBuf| (path.clone(), fs::read(path).unwrap());
+    files_below(dir).into_iter().map(read).collect()
 }
 
 #[test]

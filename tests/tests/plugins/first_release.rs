@@ -9,7 +9,7 @@ use kvd::exit;
 use kvd::resp::Reply;
 use kvd_plugin_api::ErrorKind;
 use kvd_plugin_api::host::{Plugin, read_manifest};
-use kvd_tests::{Node, built, kvd, refused, repository, shared};
+use kvd_tests::{Node, built, copy_folder, done, files_below, kvd, refused, repository, shared};
 
 use crate::commands::data_types::{assert_has_every_type, write_every_type};
 use crate::plugins::c_plugin::journal;
@@ -22,10 +22,7 @@ fn sources() -> &'static Path {
         built();
         let folder = kit().join("first-release");
         drop(fs::remove_dir_all(&folder));
-        fs::create_dir_all(kit()).unwrap();
-        let mut copy = Command::new("cp");
-        let from = repository().join("tests/releases/plugins");
-        succeeds(&copy.arg("-r").arg(from).arg(&folder).output().unwrap());
+        copy_folder(&repository().join("tests/releases/plugins"), &folder);
         folder
     })
 }
@@ -58,23 +55,17 @@ fn first_c() -> &'static Path {
     })
 }
 
-fn said(args: &[&str]) -> String {
-    let output = kvd(args);
-    succeeds(&output);
-    String::from_utf8_lossy(&output.stdout).into_owned()
-}
-
 /// The checks that a plugin of any release must pass.
 fn is_accepted(library: &Path, name: &str) {
     let file = library.to_str().unwrap();
-    let told = said(&["plugin", "check", file, "--quick"]);
+    let told = done(&["plugin", "check", file, "--quick"]);
     assert!(told.contains(&format!("{name} 1.0.0 keeps the contract")));
     // Features that were added later are not tested on it.
     assert!(
         told.contains("n/a      reconfigure_keeps_contents"),
         "{told}"
     );
-    let told = said(&["plugin", "info", file]);
+    let told = done(&["plugin", "info", file]);
     assert!(told.contains(" 1.0.0)\nbuilt "), "{told}");
     assert!(!told.contains("about "), "{told}");
 }
@@ -200,21 +191,8 @@ fn an_abi_layout_mismatch_is_refused_in_one_line() {
 #[test]
 fn the_first_release_sources_are_unchanged() {
     let folder = repository().join("tests/releases/plugins");
-    let mut files: Vec<PathBuf> = Vec::new();
-    let mut folders = vec![folder.clone()];
-    while let Some(next) = folders.pop() {
-        for entry in fs::read_dir(next).unwrap() {
-            let path = entry.unwrap().path();
-            if path.is_dir() {
-                folders.push(path);
-            } else {
-                files.push(path);
-            }
-        }
-    }
-    files.sort();
     let mut sum: u64 = 0xcbf2_9ce4_8422_2325;
-    for file in files {
+    for file in files_below(&folder) {
         let name = file.strip_prefix(&folder).unwrap().to_str().unwrap();
         let bytes = fs::read(&file).unwrap();
         for byte in name.bytes().chain(bytes) {

@@ -14,8 +14,7 @@ use kvd_tests::{Node, alone, built, done, join, kvd, refused, repository, shared
 use serde_json::Value;
 
 pub(crate) fn cargo(folder: &Path, args: &[&str]) -> Output {
-    let cargo = std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
-    Command::new(cargo)
+    kvd_tests::cargo()
         .args(args)
         .current_dir(folder)
         .env("CARGO_TARGET_DIR", kit())

@@ -21,9 +21,7 @@ fn is_plain(licence: &str) -> bool {
 /// The crates in the lock file of `manifest` that have another licence, as the page's rows: `name |
 /// licence`.
 fn others(manifest: &str) -> BTreeSet<(String, String)> {
-    let cargo = std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
-    let out = Command::new(cargo)
-        .current_dir(repository())
+    let out = kvd_tests::cargo()
         .args(["metadata", "--format-version", "1", "--locked"])
         .args(["--manifest-path", manifest])
         .output()

@@ -7,7 +7,7 @@ use kvd::exit;
 use kvd::resp::Reply;
 use kvd_tests::importer::Importer;
 use kvd_tests::shards::{Follower, add, even, start, status};
-use kvd_tests::{Node, built, done, join, kvd, leader, refused, shared, until};
+use kvd_tests::{Node, built, done, join, kvd, leader, refused, shared, until, words};
 
 use super::text;
 use crate::dialogue::Dialogue as _;
@@ -28,10 +28,6 @@ pub(super) fn refuses(node: &Node, line: &str, code: i32, part: &str) {
 pub(super) fn says(output: &str, part: &str) {
     let spaced = Vec::from_iter(output.split_whitespace()).join(" ");
     assert!(spaced.contains(part), "{part}: {output}");
-}
-
-fn words(line: &str) -> Vec<&str> {
-    line.split(' ').collect()
 }
 
 fn in_background(node: &Node, line: &str) -> Importer {

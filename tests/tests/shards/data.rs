@@ -11,7 +11,7 @@ use std::path::Path;
 use kvd::exit;
 use kvd::resp::Reply;
 use kvd_tests::shards::{Follower, add, even, start, status};
-use kvd_tests::{Node, done, kvd, shared, text, until};
+use kvd_tests::{Node, assert_says, done, kvd, shared, text, until};
 
 use crate::dialogue::{Dialogue as _, shown};
 
@@ -66,13 +66,6 @@ fn run(node: &Node, args: &[&str], code: i32, parts: &[&str]) -> String {
     assert_eq!(output.status.code(), Some(code), "{args:?}: {said}");
     assert_says(&said, parts);
     said
-}
-
-#[track_caller]
-fn assert_says(said: &str, parts: &[&str]) {
-    for part in parts {
-        assert!(said.contains(part), "{part}: {said}");
-    }
 }
 
 /// Replaces the second of two shards, which has stopped, by an empty cluster.

@@ -10,11 +10,11 @@ use kvd::exit;
 use kvd::resp::Reply;
 use kvd_tests::http::{get, listening};
 use kvd_tests::shards::{Follower, add, even, move_slots, start, status};
-use kvd_tests::{Node, pause, shared, until};
+use kvd_tests::{Node, assert_error, pause, shared, until};
 
 use super::cli::{refuses, says, shard};
 use super::replacement::copy_of;
-use super::{assert_error, move_key, moved};
+use super::{move_key, moved};
 use crate::dialogue::{Dialogue as _, shown};
 
 /// Shards of one member each.

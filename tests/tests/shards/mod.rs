@@ -63,14 +63,6 @@ fn moved(key: &str, to: &Node) -> Reply {
     Reply::error(format!("MOVED {} {}", slot(key.as_bytes()), to.addr()))
 }
 
-#[track_caller]
-fn assert_error(reply: Reply, part: &str) {
-    assert!(
-        matches!(&reply, Reply::Error(text) if text.contains(part)),
-        "{part}: {reply:?}"
-    );
-}
-
 fn text(reply: Reply) -> String {
     match reply {
         Reply::Bulk(bytes) => String::from_utf8(bytes.to_vec()).unwrap(),

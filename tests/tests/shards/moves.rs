@@ -6,9 +6,9 @@ use std::sync::atomic::Ordering::SeqCst;
 use kvd::keyspace::slot;
 use kvd::resp::Reply;
 use kvd_tests::shards::{Follower, add, even, move_slots, start, status};
-use kvd_tests::{Node, assert_equal_replicas, shared, until};
+use kvd_tests::{Node, assert_equal_replicas, assert_error, shared, until};
 
-use super::{assert_error, hang_target, move_key, moved, text};
+use super::{hang_target, move_key, moved, text};
 use crate::dialogue::{Dialogue as _, shown};
 
 #[test]

@@ -2,9 +2,9 @@
 
 use kvd::resp::Reply;
 use kvd_tests::shards::{Follower, add, even, move_slots, start, status};
-use kvd_tests::{Node, join, leader, shared, until};
+use kvd_tests::{Node, assert_error, join, leader, shared, until};
 
-use super::{assert_error, move_key, moved, text};
+use super::{move_key, moved, text};
 use crate::dialogue::{Dialogue as _, shown};
 
 #[test]

@@ -3,10 +3,10 @@
 use kvd::exit;
 use kvd::resp::Reply;
 use kvd_tests::shards::{add, even, start, status};
-use kvd_tests::{Node, shared, until};
+use kvd_tests::{Node, assert_error, shared, until};
 
 use super::cli::{refuses, says, shard, slot_counts};
-use super::{assert_error, hang_target};
+use super::hang_target;
 use crate::dialogue::Dialogue as _;
 
 #[test]

@@ -4,9 +4,9 @@ use std::path::Path;
 
 use kvd::resp::Reply;
 use kvd_tests::shards::{Follower, even, start, status};
-use kvd_tests::{Node, done, shared, text, until};
+use kvd_tests::{Node, assert_error, done, shared, text, until};
 
-use super::{assert_error, move_key, moved};
+use super::{move_key, moved};
 use crate::dialogue::{Dialogue as _, shown};
 
 /// A node that is restored from a backup of `node`, not started yet.

@@ -3,10 +3,10 @@
 use kvd::exit;
 use kvd::resp::Reply;
 use kvd_tests::shards::{even, status};
-use kvd_tests::{Node, done, kvd, refused, shared, until};
+use kvd_tests::{Node, assert_error, done, kvd, refused, shared, until};
 
 use super::cli::{says, shard};
-use super::{assert_error, text};
+use super::text;
 use crate::dialogue::Dialogue as _;
 
 const LIBRARY: &str = "#!lua name=lib\nredis.register_function('one', function() return 1 end)";

@@ -6,10 +6,11 @@ use std::{fs, thread};
 use kvd::resp::Reply;
 use kvd_tests::s3::S3;
 use kvd_tests::tls::authority;
-use kvd_tests::{Client, Node, join, leader, shared, text, until};
+use kvd_tests::{Client, Node, join, leader, shared, text, transfer_leadership, until};
 
 use super::delays::{HANG, delay, delayable, release};
 use crate::dialogue::Dialogue as _;
+use crate::operations::archive::archived;
 
 const CLIENTS: usize = 50;
 
@@ -94,17 +95,6 @@ fn restart(node: &mut Node) {
     node.start();
 }
 
-fn make_leader(nodes: &[Node], n: usize) {
-    until("leadership has moved", || {
-        drop(
-            nodes[n]
-                .client()
-                .try_call(&["RAFT.TRANSFER_LEADER", &format!("node{n}")]),
-        );
-        leader(nodes) == n
-    });
-}
-
 #[test]
 fn a_hung_backup_directory_is_reported_and_delays_neither_a_stop_nor_a_start() {
     let configure = |node: Node, side: &Path| node.with(&["--backup-dir", text(side)]);
@@ -132,11 +122,7 @@ fn a_hung_backup_directory_is_reported_and_delays_neither_a_stop_nor_a_start() {
 
 fn await_archived(nodes: &[Node]) {
     let node = &nodes[leader(nodes)];
-    let applied = node.info_number("raft_applied_index");
-    until("the archive has caught up", || {
-        node.info_number("archive_index") >= applied
-            && node.info_number("archive_last_base_time") > 0
-    });
+    archived(node);
     await_status(node, "Healthy");
 }
 
@@ -152,14 +138,14 @@ fn a_hung_archive_directory_is_reported_by_a_leader_even_while_idle() {
             // A follower does not use the archive.
             assert_serving(nodes);
             await_archived(nodes);
-            make_leader(nodes, n);
+            transfer_leadership(nodes, n);
         }
         await_info(&nodes[n], "archive_last_status", "err");
         await_status(
             &nodes[(n + 1) % 3],
             "the archive's directory has not answered",
         );
-        make_leader(nodes, n);
+        transfer_leadership(nodes, n);
         assert_serving(nodes);
         until("the lag grows", || {
             let lag = nodes[n].info("archive_lag_seconds").unwrap();
@@ -246,8 +232,8 @@ fn a_hung_log_file_and_standard_error_stop_no_election_exit_or_start() {
                 client.hears("OK");
             }
         }
-        make_leader(nodes, (hung[0] + 1) % 3);
-        make_leader(nodes, hung[0]);
+        transfer_leadership(nodes, (hung[0] + 1) % 3);
+        transfer_leadership(nodes, hung[0]);
         assert_serving(nodes);
         assert_eq!(nodes[hung[0]].terminate(), Some(0));
         delay(&nodes[hung[0]], "all", HANG, "/side/");

@@ -8,8 +8,8 @@ use std::time::Duration;
 use kvd::resp::Reply;
 use kvd_tests::proxy::Trouble;
 use kvd_tests::{
-    Client, Node, StopAtEnd, alone, assert_equal_replicas, cluster, repository, rounds, shared,
-    until,
+    Client, Node, StopAtEnd, alone, assert_equal_replicas, cluster, copy_folder, repository,
+    rounds, shared, until,
 };
 
 use super::proxied::{SMALL_LOG, Wired, members_are, name, write_beyond};
@@ -341,18 +341,6 @@ fn forwarded_writes_do_not_leak_memory() {
     );
 }
 
-fn copy(from: &Path, to: &Path) {
-    fs::create_dir_all(to).unwrap();
-    for file in fs::read_dir(from).unwrap() {
-        let path: PathBuf = file.unwrap().path();
-        let to = to.join(path.file_name().unwrap());
-        match path.is_dir() {
-            true => copy(&path, &to),
-            false => drop(fs::copy(&path, &to).unwrap()),
-        }
-    }
-}
-
 /// In RedisRaft, an upgrade left all members unable to start. `tests/releases/formats` has a data directory
 /// of every format so far: an identity, a log and a snapshot.
 #[test]
@@ -364,7 +352,7 @@ fn a_directory_of_each_earlier_format_is_served() {
         let format = format.unwrap().path();
         let temp = tempfile::tempdir().unwrap();
         let mut node = Node::new(temp.path(), "node0", "memory");
-        copy(&format.join("data"), &node.dir);
+        copy_folder(&format.join("data"), &node.dir);
         // The engine was volatile, and git does not store empty directories.
         fs::create_dir_all(node.dir.join("groups/0/engine")).unwrap();
         node.start();

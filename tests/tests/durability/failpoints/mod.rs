@@ -239,9 +239,7 @@ fn every_failpoint_has_a_crash_test() {
 
 /// The dependencies of a build, as cargo resolves them.
 fn crates_of_a_build(flags: &[&str]) -> String {
-    let cargo = std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
-    let tree = Command::new(cargo)
-        .current_dir(repository())
+    let tree = kvd_tests::cargo()
         .args(["tree", "--locked", "--workspace", "--edges", "no-dev"])
         .args(["--prefix", "none"])
         .args(flags)

@@ -5,26 +5,13 @@ use std::slice;
 
 use kvd_tests::importer::Importer;
 use kvd_tests::shards::even;
-use kvd_tests::{Node, PATIENCE, cluster, done, kvd, request, shared, text};
+use kvd_tests::{Node, PATIENCE, assert_says, cluster, done, kvd, request, shared, text};
 
 use super::corpus::Corpus;
 use crate::dialogue::Dialogue as _;
 use crate::operations::archive::{archived, archiving, restored};
 use crate::operations::import::{import, primary_with, rdb, sized};
-
-#[track_caller]
-fn assert_says(said: &str, parts: &[&str]) {
-    assert!(
-        parts.iter().all(|part| said.contains(part)),
-        "{parts:?}: {said}"
-    );
-}
-
-/// Commands as a stream or an append-only file has them.
-fn commands(lines: &str) -> Vec<u8> {
-    let encoded = |line: &str| request(&Vec::from_iter(line.split(' ')));
-    lines.split("; ").flat_map(encoded).collect()
-}
+use crate::operations::import_files::aof;
 
 fn before_documents(root: &std::path::Path) -> Node {
     let mut node = Node::new(root, "old", "redb").env("KVD_MAX_FEATURE_LEVEL", "9");
@@ -136,7 +123,7 @@ fn the_tools_name_the_indexes_that_they_leave_out() {
         &["does not fit", "key \"d\""],
     );
 
-    let aof = commands(
+    let aof = aof(
         "FT._CREATEIFNX gone PREFIX 1 gone: SCHEMA t TAG; HSET gone:1 t x; FT._DROPINDEXIFX gone DD; \
          FT._ALTERIFNX unknown SCHEMA ADD u TAG; JSON.SET j $ [1]; JSON.ARRAPPEND j $ 2; HSET new t x",
     );
@@ -154,7 +141,7 @@ fn the_tools_name_the_indexes_that_they_leave_out() {
 /// The replies of a Redis with two indexes, of which kvd can have one.
 fn redis_with_indexes(request: &str) -> Option<String> {
     let info = |options: &str| {
-        let list = |words: &str| String::from_utf8(commands(words)).unwrap();
+        let list = |words: &str| String::from_utf8(aof(words)).unwrap();
         format!(
             "*6\r\n+index_options\r\n{options}+index_definition\r\n*4\r\n+key_type\r\n+HASH\r\n\
              +prefixes\r\n{}+attributes\r\n*1\r\n{}",
@@ -178,7 +165,7 @@ fn a_live_import_creates_the_indexes_and_follows_their_changes() {
     node.client().asks("FT.CREATE good SCHEMA other TEXT", "OK");
     let (url, replicas) = primary_with(redis_with_indexes);
     let file = rdb(&[b"\x04", &sized("doc:1"), b"\x01", &sized("t"), &sized("x")]);
-    let stream = commands(
+    let stream = aof(
         "FT._CREATEIFNX good PREFIX 1 doc: SCHEMA t TAG; HSET doc:2 t x n 5; \
          FT._ALTERIFNX good SCHEMA ADD n NUMERIC; FT._ALIASADDIFNX alias good; \
          _FT._CREATEIFNX json ON JSON SCHEMA $.n AS n NUMERIC; JSON.SET j $ {\"n\":1}; \

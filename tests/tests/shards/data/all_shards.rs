@@ -9,9 +9,9 @@ use kvd::exit;
 use kvd::resp::Reply;
 use kvd_tests::importer::Importer;
 use kvd_tests::shards::{Follower, add, move_slots};
-use kvd_tests::{Node, StopAtEnd, done, refused, shared, text, until};
+use kvd_tests::{Node, StopAtEnd, assert_says, done, refused, shared, text, until};
 
-use super::{KEYS, assert_filled, assert_says, fill, run, size, two};
+use super::{KEYS, assert_filled, fill, run, size, two};
 use crate::dialogue::{Dialogue as _, shown};
 use crate::preload::preload;
 use crate::shards::cli::shard;

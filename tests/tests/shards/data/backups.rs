@@ -5,9 +5,9 @@ use std::thread;
 
 use kvd::exit;
 use kvd_tests::shards::{move_slots, status};
-use kvd_tests::{Node, done, refused, shared, text, until};
+use kvd_tests::{Node, assert_says, done, refused, shared, text, until};
 
-use super::{KEYS, assert_filled, assert_says, fill, replace_by_empty, run, size, two};
+use super::{KEYS, assert_filled, fill, replace_by_empty, run, size, two};
 use crate::dialogue::Dialogue as _;
 
 #[test]

@@ -7,9 +7,9 @@ use kvd::exit;
 use kvd_core::keyspace::Limits;
 use kvd_core::rdb::file::{FileReader, Record};
 use kvd_tests::shards::move_slots;
-use kvd_tests::{kvd, shared, text};
+use kvd_tests::{assert_says, kvd, shared, text};
 
-use super::{KEYS, LIBRARY, assert_says, fill, replace_by_empty, run, size, three, two};
+use super::{KEYS, LIBRARY, fill, replace_by_empty, run, size, three, two};
 use crate::dialogue::Dialogue as _;
 
 /// The sorted keys of a file with a right checksum, and the number of its libraries.

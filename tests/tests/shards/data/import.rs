@@ -6,22 +6,16 @@ use kvd::exit;
 use kvd::resp::Reply;
 use kvd_tests::importer::Importer;
 use kvd_tests::shards::{Follower, add, even, move_slots, start, status};
-use kvd_tests::{Node, cluster, leader, request, shared, text, until};
+use kvd_tests::{Node, assert_error, assert_says, cluster, leader, request, shared, text, until};
 
-use super::{KEYS, LIBRARY, assert_filled, assert_says, fill, run, size, three, two};
+use super::{KEYS, LIBRARY, assert_filled, fill, run, size, three, two};
 use crate::dialogue::{Dialogue as _, shown};
-use crate::operations::import::{import, list, rdb, sized, string};
-use crate::shards::{assert_error, move_key};
+use crate::operations::import::{await_import, import, list, rdb, sized, string};
+use crate::shards::move_key;
 
 fn keys() -> Vec<u8> {
     let key = |n| string(&format!("key{n}"), &format!("{n}"));
     (0..KEYS).flat_map(key).collect()
-}
-
-fn await_import(node: &Node, part: &str) {
-    until(part, || {
-        shown(&node.client().call(&["IMPORT", "STATUS"])).contains(part)
-    });
 }
 
 #[test]

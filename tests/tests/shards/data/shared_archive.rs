@@ -5,10 +5,10 @@ use std::path::Path;
 
 use kvd::exit;
 use kvd_tests::shards::{start, status};
-use kvd_tests::{Node, copy_folder, done, shared, text, until};
+use kvd_tests::{Node, assert_says, copy_folder, done, shared, text, until};
 
 use super::all_shards::{before_flushall, time_ms};
-use super::{assert_says, run, two};
+use super::{run, two};
 use crate::dialogue::Dialogue as _;
 use crate::shards::cli::shard;
 
