@@ -171,8 +171,8 @@ fn redis_cli(nodes: &[Node]) -> Ride {
                 for again in 0.. {
                     let mark = format!("mark-{n}-{again}");
                     writeln!(input, "ECHO {mark}").expect("redis-cli reads");
-                    let turn = Duration::from_millis(100);
-                    if std::iter::from_fn(|| lines.recv_timeout(turn).ok()).any(|line| line == mark)
+                    let poll = Duration::from_millis(100);
+                    if std::iter::from_fn(|| lines.recv_timeout(poll).ok()).any(|line| line == mark)
                     {
                         break;
                     }

@@ -65,7 +65,7 @@ impl<'n, N: Network> Router<'n, N> {
             .await;
     }
 
-    /// Turns to any node.
+    /// Switches to any node.
     pub(super) fn wander(&mut self) {
         self.at = self.addrs[self.below(self.addrs.len())].clone();
     }

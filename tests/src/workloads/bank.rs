@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 
 use super::exchange::{Command, Exchange, command, final_read, script};
-use super::{Turn, Workload};
+use super::{Draw, Workload};
 use crate::history::{Op, linearizable};
 
 const ACCOUNTS: usize = 3;
@@ -33,13 +33,13 @@ impl Workload for Bank {
         (1..=ACCOUNTS).map(open).collect()
     }
 
-    fn next(&self, mut turn: Turn, _: &[Exchange]) -> Command {
-        if turn.below(3) == 0 {
+    fn next(&self, mut draw: Draw, _: &[Exchange]) -> Command {
+        if draw.below(3) == 0 {
             return script("EVAL_RO", AUDIT, KEYS);
         }
         let [from, to, amount] =
-            [ACCOUNTS, ACCOUNTS, OPENING_BALANCE].map(|end| turn.below(end as u64));
-        let args = format!("{KEYS} {} {from} {to} {amount}", turn.id);
+            [ACCOUNTS, ACCOUNTS, OPENING_BALANCE].map(|end| draw.below(end as u64));
+        let args = format!("{KEYS} {} {from} {to} {amount}", draw.id);
         script("EVAL", TRANSFER, &args)
     }
 

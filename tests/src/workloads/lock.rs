@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 
 use super::exchange::{Command, Exchange, command, script};
-use super::{Turn, Workload};
+use super::{Draw, Workload};
 use crate::history::{Op, linearizable};
 
 /// Replies with what happened, the counter, and the holder if there is one.
@@ -29,11 +29,11 @@ impl Workload for Lock {
         vec![command("SET fence 0")]
     }
 
-    fn next(&self, mut turn: Turn, history: &[Exchange]) -> Command {
-        let client = format!("client{}", turn.client);
+    fn next(&self, mut draw: Draw, history: &[Exchange]) -> Command {
+        let client = format!("client{}", draw.client);
         let last = history.last().map(Exchange::words).unwrap_or_default();
         // Now and then a client tries to release another's lock.
-        let releases = last.contains(&client) || turn.below(4) == 0;
+        let releases = last.contains(&client) || draw.below(4) == 0;
         attempt(if releases { "release" } else { "acquire" }, &client)
     }
 

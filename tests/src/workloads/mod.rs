@@ -51,7 +51,7 @@ const ALL: [(&str, &str, &dyn Workload); 8] = [
 trait Workload {
     fn setup(&self) -> Vec<Command>;
 
-    fn next(&self, turn: Turn, history: &[Exchange]) -> Command;
+    fn next(&self, draw: Draw, history: &[Exchange]) -> Command;
 
     fn final_reads(&self) -> Vec<Command>;
 
@@ -61,14 +61,14 @@ trait Workload {
 
 /// The inputs from which a workload picks a command.
 #[derive(Clone, Copy)]
-struct Turn {
+struct Draw {
     client: usize,
     /// Unique in a run, and above the numbers of the initial elements.
     id: u64,
     chance: u64,
 }
 
-impl Turn {
+impl Draw {
     fn below(&mut self, end: u64) -> u64 {
         let drawn = self.chance % end;
         self.chance /= end;
@@ -147,8 +147,8 @@ impl Workloads {
     /// The next request of the workload at this position in [`Self::names`].
     pub(crate) fn next_of(&mut self, workload: usize, client: usize, chance: u64) -> Request {
         let id = BACKLOG + self.begin();
-        let turn = Turn { client, id, chance };
-        let command = ALL[workload].2.next(turn, &self.histories[workload]);
+        let draw = Draw { client, id, chance };
+        let command = ALL[workload].2.next(draw, &self.histories[workload]);
         Request { workload, command }
     }
 

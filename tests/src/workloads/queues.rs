@@ -2,7 +2,7 @@
 
 use super::delivery::Deliveries;
 use super::exchange::{Command, Exchange, command, final_read};
-use super::{BACKLOG, Turn, WAITER, Workload, element};
+use super::{BACKLOG, Draw, WAITER, Workload, element};
 
 const READ_LIST: &str = "LRANGE jobs 0 -1";
 const READ_INBOX: &str = "LRANGE inbox 0 -1";
@@ -19,11 +19,11 @@ impl Workload for List {
         vec![push]
     }
 
-    fn next(&self, mut turn: Turn, _: &[Exchange]) -> Command {
-        match turn.below(4) {
+    fn next(&self, mut draw: Draw, _: &[Exchange]) -> Command {
+        match draw.below(4) {
             0 => command("LPOP jobs"),
             1 => command("BLPOP jobs 0.1"),
-            _ => command(&format!("RPUSH jobs {}", element(turn.id))),
+            _ => command(&format!("RPUSH jobs {}", element(draw.id))),
         }
     }
 
@@ -44,12 +44,12 @@ impl Workload for Mailbox {
         Vec::new()
     }
 
-    fn next(&self, mut turn: Turn, _: &[Exchange]) -> Command {
-        match (turn.client, turn.below(8)) {
+    fn next(&self, mut draw: Draw, _: &[Exchange]) -> Command {
+        match (draw.client, draw.below(8)) {
             (WAITER, _) => command("BLMOVE inbox archive LEFT RIGHT 1"),
             (_, 0) => command("BLMOVE inbox archive LEFT RIGHT 0.1"),
             (_, 1) => command("LMOVE inbox archive LEFT RIGHT"),
-            _ => command(&format!("RPUSH inbox {}", element(turn.id))),
+            _ => command(&format!("RPUSH inbox {}", element(draw.id))),
         }
     }
 
@@ -76,12 +76,12 @@ impl Workload for SortedSet {
         vec![add]
     }
 
-    fn next(&self, mut turn: Turn, _: &[Exchange]) -> Command {
-        let score = turn.below(turn.id);
-        match turn.below(4) {
+    fn next(&self, mut draw: Draw, _: &[Exchange]) -> Command {
+        let score = draw.below(draw.id);
+        match draw.below(4) {
             0 => command("ZPOPMIN jobs"),
             1 => command("BZPOPMIN jobs 0.1"),
-            _ => command(&format!("ZADD jobs {score} {}", element(turn.id))),
+            _ => command(&format!("ZADD jobs {score} {}", element(draw.id))),
         }
     }
 

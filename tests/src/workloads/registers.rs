@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::exchange::{Command, Exchange, command};
-use super::{BACKLOG, Turn, Workload, element};
+use super::{BACKLOG, Draw, Workload, element};
 use crate::history::{Call, Op, linearizable};
 
 /// Clients contend for this many members. The others share their pages, and must not change.
@@ -33,14 +33,14 @@ impl Workload for Registers {
         vec![self.set((0..BACKLOG).map(|id| (element(id), 0)))]
     }
 
-    fn next(&self, mut turn: Turn, _: &[Exchange]) -> Command {
-        let (number, reads) = (turn.below(CONTENDED), turn.below(2) == 0);
+    fn next(&self, mut draw: Draw, _: &[Exchange]) -> Command {
+        let (number, reads) = (draw.below(CONTENDED), draw.below(2) == 0);
         let member = element(number);
         match self {
             Registers::Hash if reads => command(&format!("HGET members {member}")),
             Registers::SortedSet if reads => command(&format!("ZSCORE members {member}")),
             // A member is either overwritten or incremented, which lets the checker prune.
-            _ if number.is_multiple_of(2) => self.set([(member, turn.id)]),
+            _ if number.is_multiple_of(2) => self.set([(member, draw.id)]),
             Registers::Hash => command(&format!("HINCRBY members {member} 1")),
             Registers::SortedSet => command(&format!("ZINCRBY members 1 {member}")),
         }

@@ -3,7 +3,7 @@
 
 use super::delivery::Deliveries;
 use super::exchange::{Command, Exchange, command, final_read};
-use super::{BACKLOG, Turn, Workload, element};
+use super::{BACKLOG, Draw, Workload, element};
 
 const READ_ENTRIES: &str = "XRANGE events - +";
 const READ_GROUP: &str = "XINFO GROUPS events";
@@ -17,15 +17,15 @@ impl Workload for Group {
         (0..BACKLOG).map(add).chain([create]).collect()
     }
 
-    fn next(&self, mut turn: Turn, history: &[Exchange]) -> Command {
-        let read = format!("XREADGROUP GROUP workers client{} COUNT 1", turn.client);
+    fn next(&self, mut draw: Draw, history: &[Exchange]) -> Command {
+        let read = format!("XREADGROUP GROUP workers client{} COUNT 1", draw.client);
         let reads = history.iter().filter(|read| read.name() == "XREADGROUP");
         let last_id = reads.rev().find_map(|read| read.words().into_iter().nth(1));
-        match (turn.below(5), last_id) {
+        match (draw.below(5), last_id) {
             (0, _) => command(&format!("{read} STREAMS events >")),
             (1, _) => command(&format!("{read} BLOCK 100 STREAMS events >")),
             (2, Some(id)) => command(&format!("XACK events workers {id}")),
-            _ => add(turn.id),
+            _ => add(draw.id),
         }
     }
 

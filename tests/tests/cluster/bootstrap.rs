@@ -66,11 +66,11 @@ fn a_second_cluster_is_fenced_by_the_first_and_keeps_its_writes() {
     nodes[0].start();
     assert_eq!(nodes[0].client().call(&["SET", "k", "1"]), Reply::Ok);
     nodes[1].start();
-    let fenced = |node: &Node| error(node, &["GET", "k"]).contains("under another node id");
-    until("it stops serving", || fenced(&nodes[0]));
+    let is_excluded = |node: &Node| error(node, &["GET", "k"]).contains("under another node id");
+    until("it stops serving", || is_excluded(&nodes[0]));
     nodes.iter_mut().for_each(Node::kill);
     nodes[0].start();
-    assert!(fenced(&nodes[0]));
+    assert!(is_excluded(&nodes[0]));
     nodes[0].kill();
     std::fs::remove_file(nodes[0].dir.join("FENCED")).unwrap();
     nodes[0].start();

@@ -41,13 +41,13 @@ fn walk(folder: &Path, files: &mut Vec<PathBuf>) {
     }
 }
 
-/// The lines outside fenced code blocks.
+/// The lines outside code blocks.
 fn prose(page: &str) -> impl Iterator<Item = &str> {
-    let mut fenced = false;
+    let mut is_code = false;
     page.lines().filter(move |line| {
         let is_fence = line.trim_start().starts_with("```");
-        fenced ^= is_fence;
-        !fenced && !is_fence
+        is_code ^= is_fence;
+        !is_code && !is_fence
     })
 }
 

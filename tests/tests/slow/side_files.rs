@@ -158,7 +158,7 @@ fn a_hung_archive_directory_is_reported_by_a_leader_even_while_idle() {
     });
 }
 
-/// The members share the bucket, so it hangs for all, and they lead in turn.
+/// The members share the bucket, so it hangs for all, and each leads for a while.
 #[test]
 fn a_bucket_that_hangs_in_an_idle_listing_is_behind_after_the_next_write() {
     let (_shared, temp, s3) = (shared(), tempfile::tempdir().unwrap(), S3::start(None));

@@ -55,7 +55,7 @@ const STRETCH_SECONDS_MAX: u64 = 45;
 
 /// In a run that injects each fault kind once, a kind that was not injected within this time is an
 /// error.
-const TURNS_SECONDS_MAX: u64 = 120;
+const EACH_FAULT_SECONDS_MAX: u64 = 120;
 
 /// Which faults are in this run.
 fn faults() -> Vec<&'static str> {
@@ -138,7 +138,7 @@ impl Stretch<'_> {
         let workers = work(shared, self.seed, || {
             let (limit, pause_ms_max) = match self.seconds {
                 Some(seconds) => (seconds, 1300),
-                None => (TURNS_SECONDS_MAX, 400),
+                None => (EACH_FAULT_SECONDS_MAX, 400),
             };
             while began.elapsed() < Duration::from_secs(limit) {
                 let pause_ms = 100 + random.next_u64() % pause_ms_max;

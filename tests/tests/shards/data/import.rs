@@ -25,7 +25,7 @@ fn keys_go_to_their_shards_and_libraries_to_all() {
     let nodes = three(temp.path());
     move_key(&nodes[0], "b", "shard1");
     let (dump, aof) = (temp.path().join("a.rdb"), temp.path().join("b.aof"));
-    // The lists span several batches, and the shards' batches fill in turns.
+    // The lists span several batches, and the shards' batches fill alternately.
     let library = [vec![245], sized(LIBRARY)].concat();
     let records = [&library, &list("a", 1200), &keys(), &list("c", 700)];
     fs::write(&dump, rdb(&records.map(Vec::as_slice))).unwrap();
