@@ -32,7 +32,7 @@ pub(crate) enum Plant {
 /// How many seeds it takes to detect a bug.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Rarity {
-    /// A few, so every test run looks for it.
+    /// A few, so the long tests look for it.
     Common,
     /// Possibly dozens, so only a soak run looks for it.
     Rare,

@@ -2,8 +2,9 @@
 //! derive from one seed, so a failing run can be repeated exactly.
 //!
 //! ```text
-//! cargo test --workspace --test simulation                  a few seeds
-//! KVD_SEEDS=1000 cargo test --workspace --test simulation   more, starting at KVD_SEED
+//! cargo test --workspace --test simulation                  two seeds of random faults
+//! cargo test --workspace --test simulation -- --long        the rest of six seeds
+//! KVD_SEEDS=1000 cargo test --workspace --test simulation   all scenarios, starting at KVD_SEED
 //! cargo test --workspace --test simulation -- --seed 42     one seed, with its events
 //! KVD_PLANT=early-sync cargo test ... -- --seed 42          the same with an injected bug
 //! cargo test ... -- --seed 42 --scripts                     one seed of the scripts scenario
@@ -12,7 +13,7 @@
 //! cargo test ... -- --seed 42 --liveness                    one seed of slow and hung calls
 //! ```
 //!
-//! Without `--seed` it also checks that it detects the injected [`bugs`].
+//! With `--long` or `KVD_SEEDS` it also checks that it detects the injected [`bugs`].
 //!
 //! Each seed runs in its own process, because tokio's scheduling (which task a `watch` wakes first)
 //! depends on a process-wide counter and on the system's randomness. [`getrandom`] supplies the
@@ -42,6 +43,7 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
+use kvd_tests::patience::{self, Patience};
 use kvd_tests::{env_number, is_soak, pause, repetitions};
 
 use self::run::Scenario;
@@ -60,6 +62,18 @@ const PLANTED_SEEDS: u64 = 200;
 
 /// A run takes seconds, so one that takes this long has hung.
 const RUN_TIME: Duration = Duration::from_secs(300);
+
+/// An odd and an even seed, which run different workloads.
+const SHORT_SEEDS: u64 = 2;
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Part {
+    /// The random faults of the first [`SHORT_SEEDS`].
+    Short,
+    /// All other runs, and the injected bugs.
+    Long,
+    Both,
+}
 
 static SEEDED: AtomicBool = AtomicBool::new(false);
 static RANDOM: AtomicU64 = AtomicU64::new(0);
@@ -102,6 +116,13 @@ fn main() -> ExitCode {
         println!("simulation: test");
         return ExitCode::SUCCESS;
     }
+    let part = if is_soak() || env_number("KVD_SEEDS").is_some() {
+        Part::Both
+    } else if args.iter().any(|arg| arg == "--long") {
+        Part::Long
+    } else {
+        Part::Short
+    };
     // Detect a filter that selects other tests.
     let options_with_values = ["--test-threads", "--skip", "--format", "--color"];
     let mut filters = Vec::new();
@@ -120,7 +141,7 @@ fn main() -> ExitCode {
     {
         return ExitCode::SUCCESS;
     }
-    all()
+    all(part)
 }
 
 /// One run, in a fresh thread of a fresh process.
@@ -151,11 +172,12 @@ fn one(seed: u64, scenario: Scenario) -> ExitCode {
 }
 
 /// Runs the seeds, as many at a time as there are processors.
-fn all() -> ExitCode {
-    let (first, count) = (
-        env_number("KVD_SEED").unwrap_or(1),
-        repetitions("KVD_SEEDS", 6, 500),
-    );
+fn all(part: Part) -> ExitCode {
+    let first = env_number("KVD_SEED").unwrap_or(1);
+    let count = match part {
+        Part::Short => SHORT_SEEDS,
+        Part::Long | Part::Both => repetitions("KVD_SEEDS", 6, 500),
+    };
     let threads = std::thread::available_parallelism().map_or(1, usize::from);
     let next = AtomicU64::new(first);
     let failed = Mutex::new(Vec::new());
@@ -170,6 +192,11 @@ fn all() -> ExitCode {
                         return;
                     }
                     for (scenario, runs) in scenarios(seed, first) {
+                        let is_short = matches!(scenario, Scenario::RandomFaults)
+                            && seed < first + SHORT_SEEDS;
+                        if part != Part::Both && is_short != (part == Part::Short) {
+                            continue;
+                        }
                         let run = |_| child(seed, scenario, None);
                         let reports: Vec<_> = (0..runs).map(run).collect();
                         for report in &reports {
@@ -189,7 +216,10 @@ fn all() -> ExitCode {
             });
         }
     });
-    let missed = find_planted(threads);
+    let missed = match part {
+        Part::Short => Vec::new(),
+        Part::Long | Part::Both => find_planted(threads),
+    };
     let failed = failed.into_inner().unwrap();
     let mut totals = totals.into_inner().unwrap();
     if count > SHARDS_EVERY {
@@ -299,7 +329,8 @@ fn child(seed: u64, scenario: Scenario, plant: Option<&str>) -> Result<String, S
         .stderr(Stdio::piped())
         .spawn()
         .expect("this program runs again");
-    let deadline = Instant::now() + RUN_TIME;
+    patience::started(child.id());
+    let mut patience = Patience::new(RUN_TIME);
     let read = |pipe: Option<Box<dyn std::io::Read + Send>>| {
         std::thread::spawn(move || {
             let mut text = String::new();
@@ -314,13 +345,14 @@ fn child(seed: u64, scenario: Scenario, plant: Option<&str>) -> Result<String, S
     let status = loop {
         match child.try_wait().expect("a child can be waited for") {
             Some(status) => break Some(status),
-            None if Instant::now() > deadline => {
+            None if patience.is_over() => {
                 give_up(&mut child);
                 break None;
             }
             None => pause("polling", Duration::from_millis(5)),
         }
     };
+    patience::ended(child.id());
     let (out, err) = (out.join().unwrap(), err.join().unwrap());
     match status {
         Some(status) if status.success() => Ok(out.trim().to_owned()),

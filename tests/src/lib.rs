@@ -56,10 +56,10 @@ pub fn built() -> &'static Path {
             return folder;
         }
         let status = cargo()
-            // Including a test target selects the same features as the test build, so only the
-            // binary itself still has to be built.
+            // Any test target selects the same features as the test build, so only the binary
+            // itself still has to be built. This one is the smallest.
             .args(["build", "--locked", "--workspace"])
-            .args(["--lib", "--bins", "--test", "main"])
+            .args(["--lib", "--bins", "--test", "template"])
             .status()
             .expect("cargo runs");
         assert!(status.success(), "the build of kvd and its plugins failed");

@@ -18,13 +18,13 @@ const LOOK_EVERY: Duration = Duration::from_millis(500);
 static STARTED: Mutex<BTreeSet<u32>> = Mutex::new(BTreeSet::new());
 
 /// Registers a child process. Its CPU time counts until [`ended`].
-pub(crate) fn started(pid: u32) {
+pub fn started(pid: u32) {
     let mut all = STARTED.lock().unwrap_or_else(PoisonError::into_inner);
     all.insert(pid);
 }
 
 /// Unregisters a child process.
-pub(crate) fn ended(pid: u32) {
+pub fn ended(pid: u32) {
     let mut all = STARTED.lock().unwrap_or_else(PoisonError::into_inner);
     all.remove(&pid);
 }

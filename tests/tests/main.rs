@@ -1,20 +1,20 @@
-//! The process tests, in one binary.
+//! The process tests of the README's promises, and the checks of the repository and the released
+//! APIs. `long.rs` has all other files of these folders.
 
 #![allow(
     clippy::disallowed_methods,
     reason = "tests of real processes live in real time"
 )]
 
-mod cluster;
-mod commands;
-mod dialogue;
-mod durability;
-mod operations;
-mod plugins;
-mod preload;
-mod release;
+mod cluster {
+    mod basics;
+}
+mod durability {
+    mod crash;
+}
+mod operations {
+    mod backups;
+}
 #[path = "../releases/api/mod.rs"]
 mod released_api;
 mod repository;
-mod shards;
-mod slow;

@@ -1,6 +1,6 @@
 //! Replication, membership and failures of members or links.
+//! `../main.rs` has `basics`.
 
-pub(crate) mod basics;
 pub(crate) mod bootstrap;
 pub(crate) mod catch_up;
 pub(crate) mod chaos;

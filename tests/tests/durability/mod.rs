@@ -1,8 +1,8 @@
 //! Crashes, power loss, failing or full disks, and checkpoints.
+//! `../main.rs` has `crash`.
 
 pub(crate) mod checkpoints;
 pub(crate) mod compaction;
-pub(crate) mod crash;
 pub(crate) mod deltas;
 pub(crate) mod disk;
 pub(crate) mod failpoints;

@@ -1,8 +1,8 @@
 //! Settings, monitoring, TLS and the tools that operators run.
+//! `../main.rs` has `backups`.
 
 pub(crate) mod archive;
 pub(crate) mod backend_info;
-pub(crate) mod backups;
 pub(crate) mod bucket;
 pub(crate) mod bucket_client;
 pub(crate) mod containers;

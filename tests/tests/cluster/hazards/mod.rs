@@ -1,7 +1,6 @@
 //! Regression tests for known bugs of other Raft systems, listed in `docs/internals/hazards.md`.
 
 mod openraft;
-mod page;
 pub(crate) mod proxied;
 mod redisraft;
 mod slow_links;
