@@ -24,6 +24,7 @@ pub mod workloads;
 pub mod writes;
 
 use std::fs::File;
+use std::io::Write as _;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Output, Stdio};
@@ -94,6 +95,18 @@ pub fn env_number(variable: &str) -> Option<u64> {
 /// Whether this is a run of `tests/soak`.
 pub fn is_soak() -> bool {
     env_number("KVD_SOAK").is_some_and(|soak| soak != 0)
+}
+
+/// Reports a check that this machine cannot make. With `KVD_ALL_CHECKS=1` the test fails.
+pub fn leave_out(check: &str, reason: &str) {
+    let is_required = env_number("KVD_ALL_CHECKS").is_some_and(|all| all != 0);
+    assert!(
+        !is_required,
+        "KVD_ALL_CHECKS requires {check}, but {reason}"
+    );
+    // The test runner would capture `eprintln!`.
+    let line = format!("warning: {check} is left out: {reason}\n");
+    drop(std::io::stderr().write_all(line.as_bytes()));
 }
 
 /// How often to repeat a scenario: `KVD_ROUNDS`, else `soak` in a soak run, else `quick`.

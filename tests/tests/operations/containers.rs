@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use std::process::{Command, Output};
 
 use kvd::exit;
-use kvd_tests::{Client, built, free_port, http, repository, shared, text, until};
+use kvd_tests::{Client, built, free_port, http, leave_out, repository, shared, text, until};
 use tempfile::TempDir;
 
 use crate::dialogue::{Dialogue as _, shown};
@@ -193,6 +193,9 @@ fn the_host_that_pods_bind_serves_each_ip_version_that_the_kernel_has() {
         assert!(values(&manifest, flag).next().unwrap().starts_with("[::]:"));
     }
     let has_ipv6 = std::net::UdpSocket::bind("[::1]:0").is_ok();
+    if !has_ipv6 {
+        leave_out("a client on IPv6", "the loopback has no IPv6 address");
+    }
     let no_ipv6 = preload("no_ipv6");
     for (library, serves_ipv6) in [("", has_ipv6), (text(&no_ipv6), false)] {
         let (root, port) = (tempfile::tempdir().unwrap(), free_port());

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use kvd::exit;
-use kvd_tests::{Node, built, done, join, kvd, refused, shared, text, until};
+use kvd_tests::{Node, built, done, join, kvd, leave_out, refused, shared, text, until};
 
 use crate::dialogue::Dialogue as _;
 
@@ -121,6 +121,12 @@ fn a_restored_node_takes_the_name_of_its_first_start() {
 #[test]
 fn offline_tools_keep_the_owner_of_a_directory() {
     let _shared = shared();
+    if !rustix::process::geteuid().is_root() {
+        leave_out(
+            "a directory of another user",
+            "the tests do not run as root",
+        );
+    }
     let temp = tempfile::tempdir().unwrap();
     let (node, backup) = flushed(temp.path());
     let (dir, copy) = (text(&node.dir), temp.path().join("copy"));

@@ -24,7 +24,9 @@ use std::time::{Duration, Instant};
 use kvd::outcome::Fate;
 use kvd::resp::Reply;
 use kvd_tests::history::{self, Op, Record, keys};
-use kvd_tests::{Node, alone, assert_equal_replicas, env_number, leader, pause, repository, until};
+use kvd_tests::{
+    Node, alone, assert_equal_replicas, env_number, leader, leave_out, pause, repository, until,
+};
 use rand::rngs::StdRng;
 use rand::{Rng as _, SeedableRng as _};
 
@@ -59,19 +61,21 @@ const EACH_FAULT_SECONDS_MAX: u64 = 120;
 
 /// Which faults are in this run.
 fn faults() -> Vec<&'static str> {
-    let Ok(told) = std::env::var("KVD_CHAOS_FAULTS") else {
-        let mut all = FAULTS.to_vec();
-        // This fault needs a separate disk per node.
-        if !Mount::is_possible() {
-            println!("disk-full is left out: this user cannot mount a tmpfs");
-            all.retain(|name| *name != "disk-full");
-        }
-        return all;
-    };
     let known = |name: &str| FAULTS.iter().copied().find(|known| *known == name);
-    told.split(',')
-        .map(|name| known(name).unwrap_or_else(|| panic!("no fault '{name}' among {FAULTS:?}")))
-        .collect()
+    let mut faults: Vec<_> = match std::env::var("KVD_CHAOS_FAULTS") {
+        Ok(names) => names
+            .split(',')
+            .map(|name| known(name).unwrap_or_else(|| panic!("no fault '{name}' among {FAULTS:?}")))
+            .collect(),
+        Err(_) => FAULTS.to_vec(),
+    };
+    // This fault needs a separate disk per node.
+    if faults.contains(&"disk-full") && !Mount::is_possible() {
+        leave_out("the fault disk-full", "this user cannot mount a tmpfs");
+        faults.retain(|name| *name != "disk-full");
+    }
+    assert!(!faults.is_empty(), "no fault is left");
+    faults
 }
 
 /// One stretch of a run: some seconds of faults, then healing, then the checks.
