@@ -1,35 +1,23 @@
-//! Every row of `docs/internals/hazards.md` names tests that exist.
+//! The tests that the manual cites exist.
 
 use std::collections::BTreeSet;
 use std::fs;
 use std::path::Path;
 
-use kvd_tests::repository;
+use kvd_tests::{files_below, repository};
 
-/// The names of all functions that are tests, and of all injected bugs and fuzz targets.
+/// The names of all functions that are tests.
 fn tests() -> BTreeSet<String> {
     let mut found = BTreeSet::new();
-    for folder in [
-        "core/src",
-        "kvd/src",
-        "plugin-api",
-        "plugins",
-        "tests/interop",
-        "tests/src",
-        "tests/tests",
-    ] {
-        gather(&repository().join(folder), &mut found);
+    for folder in ["core/src", "kvd/src", "plugin-api", "plugins", "tests"] {
+        for file in files_below(&repository().join(folder)) {
+            gather(&file, &mut found);
+        }
     }
     found
 }
 
 fn gather(path: &Path, found: &mut BTreeSet<String>) {
-    if path.is_dir() {
-        for file in fs::read_dir(path).unwrap() {
-            gather(&file.unwrap().path(), found);
-        }
-        return;
-    }
     if path.extension().is_none_or(|extension| extension != "rs") {
         return;
     }
@@ -58,34 +46,38 @@ fn plants() -> BTreeSet<String> {
     names.map(|name| format!("simulation:{name}")).collect()
 }
 
-/// The spans in backquotes.
-fn quoted(cell: &str) -> Vec<&str> {
-    cell.split('`').skip(1).step_by(2).collect()
+/// Asserts that each cell of a column `test` or `tests` names existing tests, in backquotes.
+/// Returns the number of these cells.
+fn check_citations(page: &str) -> usize {
+    let page = fs::read_to_string(repository().join(page)).unwrap();
+    let known = &tests() | &plants();
+    let mut count = 0;
+    for table in page.replace("\\|", "").split("\n\n") {
+        let mut rows = table.lines().filter(|line| line.starts_with('|'));
+        let heads: Vec<_> = rows.next().unwrap_or_default().split('|').collect();
+        let is_tests = |head: &&str| matches!(head.trim(), "test" | "tests");
+        let Some(column) = heads.iter().position(is_tests) else {
+            continue;
+        };
+        for row in rows.skip(1) {
+            count += 1;
+            let cells: Vec<_> = row.split('|').collect();
+            assert_eq!(cells.len(), heads.len(), "the columns differ: {row}");
+            assert!(cells[column].contains('`'), "no test is named: {row}");
+            for name in cells[column].split('`').skip(1).step_by(2) {
+                assert!(known.contains(name), "there is no test '{name}': {row}");
+            }
+        }
+    }
+    count
 }
 
 #[test]
 fn every_hazard_names_existing_tests() {
-    let page = fs::read_to_string(repository().join("docs/internals/hazards.md")).unwrap();
-    let (tests, plants) = (tests(), plants());
-    assert!(tests.len() > 300, "{} tests were found", tests.len());
-    assert!(plants.len() > 9, "{plants:?}");
-    let rows = page
-        .lines()
-        .filter(|line| line.starts_with("| "))
-        .filter(|line| !line.starts_with("| hazard ") && !line.starts_with("| ---"));
-    let mut count = 0;
-    for row in rows {
-        count += 1;
-        let cells: Vec<&str> = row.trim_matches('|').split(" | ").collect();
-        assert_eq!(cells.len(), 3, "expected three columns: {row}");
-        let named = quoted(cells[2]);
-        assert!(!named.is_empty(), "no test is named: {row}");
-        for name in named {
-            assert!(
-                tests.contains(name) || plants.contains(name),
-                "there is no test '{name}': {row}"
-            );
-        }
-    }
-    assert!(count > 50, "{count} rows");
+    assert!(check_citations("docs/internals/hazards.md") > 50);
+}
+
+#[test]
+fn every_guarantee_names_existing_tests() {
+    assert!(check_citations("docs/guarantees.md") > 10);
 }
