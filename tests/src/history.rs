@@ -305,6 +305,10 @@ const TRIED_MAX: usize = 1 << 20;
 /// The history is not linearizable; the error shows the calls around the first unexplained reply.
 /// An undecided search is also an error.
 pub fn linearizable(calls: &[Call]) -> Result<(), String> {
+    search(calls, TRIED_MAX)
+}
+
+fn search(calls: &[Call], tried_max: usize) -> Result<(), String> {
     let calls = &without_the_unseen(calls)[..];
     let mut order: Vec<(u64, usize, bool)> = Vec::new();
     for (n, call) in calls.iter().enumerate() {
@@ -367,8 +371,8 @@ pub fn linearizable(calls: &[Call]) -> Result<(), String> {
             };
             if fits && may_be(&after) {
                 done[call / 64] |= 1 << (call % 64);
-                if tried.len() >= TRIED_MAX {
-                    return Err(format!("undecided after {TRIED_MAX} configurations"));
+                if tried.len() >= tried_max {
+                    return Err(format!("undecided after {tried_max} configurations"));
                 }
                 if tried.insert((done.clone(), after.clone())) {
                     taken.push((call, std::mem::replace(&mut value, after)));
@@ -556,7 +560,7 @@ mod tests {
         // Any of these writes may be last, after any subset of the others.
         let mut calls: Vec<Call> = (0..40).map(|n| set(&n.to_string(), n, 100 + n)).collect();
         calls.push(get(Some("nothing of it"), 200, 201));
-        let error = linearizable(&calls).unwrap_err();
+        let error = search(&calls, 10_000).unwrap_err();
         assert!(error.starts_with("undecided"), "{error}");
     }
 

@@ -426,7 +426,8 @@ impl<F: Fault> Backend for Memory<F> {
                 entries: Entries::new(),
                 mark: mark.clone(),
             };
-            for (key, value) in &entries {
+            // Each step copies the state, so the rest of a large replacement comes at once.
+            for (key, value) in entries.iter().take(100) {
                 state.entries.insert(key.clone(), value.clone());
                 self.publish(state.clone());
                 if state.entries.len() == 3 {
