@@ -2,7 +2,7 @@
 
 use kvd::resp::Reply;
 use kvd_tests::{
-    Client, Node, assert_equal_replicas, cluster, done, join, leader, shared, text, until, words,
+    Node, assert_equal_replicas, cluster, done, join, leader, shared, text, until, words,
 };
 
 /// Enough elements for several pages.

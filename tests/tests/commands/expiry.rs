@@ -4,7 +4,7 @@ use std::thread;
 use std::time::Duration;
 
 use kvd::resp::Reply;
-use kvd_tests::{Client, assert_equal_replicas, cluster, done, shared, text, until};
+use kvd_tests::{assert_equal_replicas, cluster, done, shared, text, until};
 
 /// More rows than one tick moves.
 const KEYS: i64 = 4000;

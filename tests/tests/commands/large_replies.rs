@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use kvd::resp::Reply;
-use kvd_tests::{Client, Node, request, shared, until, words};
+use kvd_tests::{Node, request, shared, until, words};
 use rand::SeedableRng as _;
 use rand::distr::{Alphanumeric, SampleString as _};
 use rand::rngs::StdRng;

@@ -7,7 +7,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use kvd::outcome::{Fate, fate};
 use kvd::resp::Reply;
 use kvd_tests::{
-    Client, Node, assert_equal_replicas, assert_error, cluster_with, done, follower, join, leader,
+    Client, Node, assert_equal_replicas, assert_error, cluster_with, done, follower, leader,
     shared, text, until,
 };
 

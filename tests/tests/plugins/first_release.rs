@@ -9,7 +9,7 @@ use kvd::exit;
 use kvd::resp::Reply;
 use kvd_plugin_api::ErrorKind;
 use kvd_plugin_api::host::{Plugin, read_manifest};
-use kvd_tests::{Node, built, copy_folder, done, files_below, kvd, refused, repository, shared};
+use kvd_tests::{Node, built, copy_folder, done, files_below, refused, repository, shared};
 
 use crate::commands::data_types::{assert_has_every_type, write_every_type};
 use crate::plugins::c_plugin::journal;

@@ -1,5 +1,5 @@
-//! Opens the data directories and backups in `tests/releases/data`, which `tests/releases/data/create` wrote
-//! with each release's own binaries.
+//! Opens the data directories and backups in `tests/releases/data`, which
+//! `tests/releases/data/create` wrote with each release's own binaries.
 
 use std::fs;
 use std::process::Command;

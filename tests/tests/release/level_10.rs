@@ -1,5 +1,5 @@
-//! The documents, indexes, deltas and deferred commands that `tests/releases/data/create` wrote at feature
-//! level 10.
+//! The documents, indexes, deltas and deferred commands that `tests/releases/data/create` wrote at
+//! feature level 10.
 
 use kvd_tests::{Node, done, shared, until};
 use serde_json::Value;

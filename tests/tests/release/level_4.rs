@@ -1,5 +1,5 @@
-//! The collections, databases, scripts and users that `write_level_4` in `tests/releases/data/create`
-//! wrote.
+//! The collections, databases, scripts and users that `write_level_4` in
+//! `tests/releases/data/create` wrote.
 
 use kvd::resp::Reply;
 use kvd_tests::{Client, Node};

@@ -1,4 +1,5 @@
-//! The extended TTLs, streams and tokens that `write_level_9` in `tests/releases/data/create` wrote.
+//! The extended TTLs, streams and tokens that `write_level_9` in `tests/releases/data/create`
+//! wrote.
 
 use kvd_tests::{Node, until};
 

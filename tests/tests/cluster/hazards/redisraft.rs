@@ -1,7 +1,6 @@
 //! The bugs that Jepsen found in RedisRaft, listed in `docs/internals/hazards.md`.
 
 use std::fs;
-use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
@@ -341,8 +340,8 @@ fn forwarded_writes_do_not_leak_memory() {
     );
 }
 
-/// In RedisRaft, an upgrade left all members unable to start. `tests/releases/formats` has a data directory
-/// of every format so far: an identity, a log and a snapshot.
+/// In RedisRaft, an upgrade left all members unable to start. `tests/releases/formats` has a data
+/// directory of every format so far: an identity, a log and a snapshot.
 #[test]
 fn a_directory_of_each_earlier_format_is_served() {
     let _shared = shared();

@@ -13,11 +13,10 @@ mod writing;
 use std::collections::{BTreeMap, BTreeSet};
 use std::os::unix::process::ExitStatusExt as _;
 use std::path::Path;
-use std::process::Command;
 
 use kvd::failpoints::POINTS;
 use kvd::resp::Reply;
-use kvd_tests::{Client, Node, join, repository, until};
+use kvd_tests::{Client, Node, join, until};
 
 /// A failpoint, and how often it is passed before the process exits there.
 type Point = (&'static str, usize);

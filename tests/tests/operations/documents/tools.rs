@@ -5,7 +5,7 @@ use std::slice;
 
 use kvd_tests::importer::Importer;
 use kvd_tests::shards::even;
-use kvd_tests::{Node, PATIENCE, assert_says, cluster, done, kvd, request, shared, text};
+use kvd_tests::{Node, PATIENCE, assert_says, cluster, done, kvd, shared, text};
 
 use super::corpus::Corpus;
 use crate::dialogue::Dialogue as _;

@@ -9,7 +9,7 @@ use kvd_tests::shards::{Follower, add, even, move_slots, start, status};
 use kvd_tests::{Node, assert_error, assert_says, cluster, leader, request, shared, text, until};
 
 use super::{KEYS, LIBRARY, assert_filled, fill, run, size, three, two};
-use crate::dialogue::{Dialogue as _, shown};
+use crate::dialogue::Dialogue as _;
 use crate::operations::import::{await_import, import, list, rdb, sized, string};
 use crate::shards::move_key;
 
