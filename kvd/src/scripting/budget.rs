@@ -17,31 +17,6 @@ pub(super) const MEMORY_BYTES_MAX: usize = 256 << 20;
 #[derive(Debug)]
 pub(super) struct Aborted;
 
-/// Set once the proposer no longer wants the results of its scripts.
-#[derive(Default)]
-pub(crate) struct Cancellation {
-    is_requested: AtomicBool,
-    /// For scripts on the proposer's own thread, which cannot request it meanwhile.
-    deadline: Option<Instant>,
-}
-
-impl Cancellation {
-    pub(crate) fn at(deadline: Instant) -> Self {
-        Cancellation {
-            is_requested: AtomicBool::new(false),
-            deadline: Some(deadline),
-        }
-    }
-
-    pub(crate) fn set(&self) {
-        self.is_requested.store(true, SeqCst);
-    }
-
-    pub(crate) fn is_set(&self) -> bool {
-        self.is_requested.load(SeqCst) || self.deadline.is_some_and(|at| at <= Instant::now())
-    }
-}
-
 pub(super) struct Budget {
     began: Instant,
     time_limit: Duration,
@@ -49,8 +24,8 @@ pub(super) struct Budget {
     subject: &'static str,
     /// Never cleared, so that a script cannot catch an abort.
     abort: OnceLock<Reply>,
-    /// `None` for a read-only script.
-    cancelled: Option<Arc<Cancellation>>,
+    /// Set once the proposer no longer wants the result. `None` for a read-only script.
+    cancelled: Option<Arc<AtomicBool>>,
 }
 
 impl Budget {
@@ -64,7 +39,7 @@ impl Budget {
         }
     }
 
-    pub(super) fn cancelled_by(self, cancelled: Option<Arc<Cancellation>>) -> Self {
+    pub(super) fn cancelled_by(self, cancelled: Option<Arc<AtomicBool>>) -> Self {
         Budget { cancelled, ..self }
     }
 
@@ -74,7 +49,7 @@ impl Budget {
     }
 
     pub(super) fn is_cancelled(&self) -> bool {
-        self.cancelled.as_ref().is_some_and(|it| it.is_set())
+        self.cancelled.as_ref().is_some_and(|it| it.load(SeqCst))
     }
 
     pub(super) fn elapsed(&self) -> Duration {

@@ -13,6 +13,7 @@ mod pubsub;
 mod running;
 mod shebang;
 
+use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -29,7 +30,6 @@ use sha1::{Digest as _, Sha1};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use self::budget::Budget;
-pub(crate) use self::budget::Cancellation;
 pub(crate) use self::effects::{Effects, ScriptEffect};
 use self::execution::{Data, Execution};
 use self::lua::{Dialect, Interpreter};
@@ -81,7 +81,7 @@ pub(crate) struct Allowance<'a> {
     /// Reserves disk space for this many bytes, and returns whether there is enough.
     pub(crate) reserve: &'a dyn Fn(usize) -> bool,
     /// Set when the log no longer wants the result. `None` for a read-only script.
-    pub(crate) cancelled: Option<&'a Arc<Cancellation>>,
+    pub(crate) cancelled: Option<&'a Arc<AtomicBool>>,
 }
 
 impl Scripts {

@@ -1,11 +1,6 @@
-//! Runs the scripts of the leader's next entry, on a worker or on the Raft thread.
-//!
-//! A wake-up costs a good part of a sync, so a sole member runs short scripts in place. One that
-//! takes longer starts again on a worker.
+//! Runs the scripts of the leader's next entry on a worker.
 
 use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
-use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use derive_new::new;
@@ -24,13 +19,6 @@ use crate::raft::apply::scripts::rehearsal::{
 use crate::raft::entry::{Group, Stamp};
 use crate::scripting::{Allowance, ScriptContext, Scripts};
 
-/// While the scripts of one entry take less than this, a sole member runs the next ones on the Raft
-/// thread. That saves two wake-ups.
-const SHORT_TIME: Duration = Duration::from_millis(1);
-
-/// Scripts that have run on the Raft thread for this long start again on a worker.
-const IN_PLACE_TIME_MAX: Duration = Duration::from_millis(5);
-
 /// What scripts need of their node.
 #[derive(new)]
 pub(in crate::node) struct ScriptRunner {
@@ -38,9 +26,6 @@ pub(in crate::node) struct ScriptRunner {
     scripts: Arc<Scripts>,
     audience: Arc<Audience>,
     access: Arc<Access>,
-    /// The scripts of the last entry that had any were short enough for the Raft thread.
-    #[new(default)]
-    has_short_scripts: AtomicBool,
 }
 
 impl ScriptRunner {
@@ -63,9 +48,7 @@ impl ScriptRunner {
         let (audience, access) = (self.audience.clone(), self.access.clone());
         let expiry_floor = self.core.machine.expiry_floor();
         let bytes = script_bytes_max(self.core.settings.limits.group_bytes_max);
-        let count = groups.len();
-        let run = move |control: &RehearsalControl| {
-            let started = Instant::now();
+        let run = move || {
             let allowance = Allowance {
                 bytes,
                 reserve: &|bytes| disk.spend(bytes),
@@ -82,32 +65,16 @@ impl ScriptRunner {
                 stamp,
                 allowance,
                 entry_bytes: ENTRY_BYTES_MAX,
-                control,
+                control: &control,
             };
             let base = RehearsalBase {
                 store: &store,
                 expiry_floor,
                 overlays: &overlays,
             };
-            let prepared = rehearsal.prepare(&base, &groups);
-            (prepared, started.elapsed() < SHORT_TIME)
+            rehearsal.prepare(&base, &groups)
         };
-        let has_short_scripts = &self.has_short_scripts;
-        // MONITOR would show the commands of a script twice if it started again.
-        let is_in_place = has_short_scripts.load(Relaxed)
-            && self.core.machine.applies_in_place()
-            && !self.audience.monitors().any();
-        let in_place = is_in_place
-            .then(|| run(&RehearsalControl::until(began + IN_PLACE_TIME_MAX)))
-            .filter(|(prepared, _)| prepared.as_ref().is_ok_and(|it| it.groups.len() == count));
-        let (prepared, is_short) = match in_place {
-            Some(done) => done,
-            None => {
-                has_short_scripts.store(false, Relaxed);
-                env::blocking(&*self.core.env.workers, move || run(&control)).await?
-            }
-        };
-        has_short_scripts.store(is_short, Relaxed);
+        let prepared = env::blocking(&*self.core.env.workers, run).await?;
         Some((prepared, began.elapsed()))
     }
 }

@@ -177,10 +177,6 @@ impl StateMachine {
         self.inner.in_place.store(allowed, Ordering::Relaxed);
     }
 
-    pub(crate) fn applies_in_place(&self) -> bool {
-        self.inner.in_place.load(Ordering::Relaxed)
-    }
-
     /// The directory for snapshots received from a leader.
     pub fn snapshot_dir(&self) -> &Arc<SnapshotDir> {
         &self.inner.dir
@@ -391,7 +387,7 @@ impl StateMachine {
             let (done, wait) = oneshot::channel();
             let since = Instant::now();
             let job = ApplyJob::Apply { batch, since, done };
-            if bytes <= IN_PLACE_BYTES_MAX && self.applies_in_place() {
+            if bytes <= IN_PLACE_BYTES_MAX && self.inner.in_place.load(Ordering::Relaxed) {
                 self.inner.apply.run(job);
             } else {
                 self.inner.apply.submit(job);

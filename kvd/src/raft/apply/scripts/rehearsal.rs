@@ -4,6 +4,7 @@
 //! that its effects will meet. The transaction usually ends as exactly what applying the entry gives,
 //! and is then kept for that (see `precomputed`).
 
+use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -30,7 +31,7 @@ use crate::raft::apply::entries::executor::{
 use crate::raft::apply::entries::outcome::BatchOutcome;
 use crate::raft::apply::position::Position;
 use crate::raft::entry::{Group, GroupBuilder, Rule, Stamp};
-use crate::scripting::{Allowance, Cancellation, Effects, ScriptContext, Scripts};
+use crate::scripting::{Allowance, Effects, ScriptContext, Scripts};
 
 /// After this time, the batches not yet started wait for the next entry.
 const ENTRY_TIME: Duration = Duration::from_millis(50);
@@ -61,18 +62,10 @@ pub(crate) struct RehearsalControl {
     /// How many batches have been started, and whether no further one may be.
     started: Mutex<(usize, bool)>,
     /// Aborts the running script. Its batch is left out of the result.
-    pub(crate) cancelled: Arc<Cancellation>,
+    pub(crate) cancelled: Arc<AtomicBool>,
 }
 
 impl RehearsalControl {
-    /// One that cancels itself at `deadline`.
-    pub(crate) fn until(deadline: Instant) -> Self {
-        RehearsalControl {
-            started: Mutex::default(),
-            cancelled: Arc::new(Cancellation::at(deadline)),
-        }
-    }
-
     /// Lets no batch start but the first. Returns how many take part.
     pub(crate) fn close(&self) -> usize {
         let mut started = self.started.locked();
@@ -81,11 +74,11 @@ impl RehearsalControl {
     }
 
     pub(crate) fn cancel(&self) {
-        self.cancelled.set();
+        self.cancelled.store(true, SeqCst);
     }
 
     pub(crate) fn is_cancelled(&self) -> bool {
-        self.cancelled.is_set()
+        self.cancelled.load(SeqCst)
     }
 
     /// Returns whether the next batch may run.

@@ -177,9 +177,10 @@ fn only_the_writes_of_a_script_count_towards_its_replay() {
 }
 
 #[test]
-fn an_endless_script_is_left_out_at_the_deadline_of_its_rehearsal() {
+fn an_endless_script_is_left_out_of_a_cancelled_rehearsal() {
     let leader = executor();
-    let control = RehearsalControl::until(Instant::now() + Duration::from_millis(5));
+    let control = RehearsalControl::default();
+    control.cancel();
     let base = RehearsalBase {
         store: leader.store(),
         expiry_floor: (0, 0),
