@@ -6,7 +6,7 @@
 use crate::keyspace::Txn;
 use crate::keyspace::collection::PAGE_BYTES;
 use crate::level::OPERATIONS_LEVEL;
-use crate::resp::Reply;
+use crate::resp::{Reply, refusal};
 
 /// The most elements that one command may generate, sort or store.
 pub(crate) const RESULT_ELEMENTS_MAX: u64 = 1 << 21;
@@ -59,9 +59,9 @@ impl ResultSize {
         // Roughly what the trees add to an element.
         const ELEMENT_BYTES: u64 = 32;
         if txn.count_derived(self.bytes + self.elements * ELEMENT_BYTES) > ENTRY_RESULT_BYTES_MAX {
-            return Err(Reply::error(format!(
+            return refusal(format!(
                 "ERR results stored by one batch of writes exceed {ENTRY_RESULT_BYTES_MAX} bytes; send fewer at a time"
-            )));
+            ));
         }
         Ok(())
     }

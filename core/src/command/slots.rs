@@ -5,7 +5,7 @@ use crate::command::replicated::once;
 use crate::command::table::behaviour::Channels;
 use crate::command::{Keys, Role, Spec, unwrapped};
 use crate::keyspace::{SlotUse, slot};
-use crate::resp::Reply;
+use crate::resp::{Reply, refusal};
 
 /// Redis's error for keys in several slots.
 pub fn cross_slot() -> Reply {
@@ -65,10 +65,10 @@ pub fn slot_use(spec: &Spec, args: &[&[u8]]) -> Result<SlotUse, Reply> {
     if spec.is(Role::Sort)
         && let Some(option) = sort::option_beyond(spec, args, first)
     {
-        return Err(Reply::error(format!(
+        return refusal(format!(
             "ERR {option} option of SORT denied in Cluster mode when keys formed by the pattern \
              may be in different slots."
-        )));
+        ));
     }
     Ok(match spec.is_write() {
         true => SlotUse::Write(first),
@@ -85,9 +85,9 @@ fn once_use(spec: &Spec, args: &[&[u8]]) -> Result<SlotUse, Reply> {
     match slot_use(inner, inner_args)? {
         SlotUse::None | SlotUse::Read(_) => Ok(own),
         wanted if wanted == own => Ok(own),
-        _ => Err(Reply::error(
+        _ => refusal(
             "CROSSSLOT Keys in request don't hash to the slot of the token; see ONCE.TOKENFOR",
-        )),
+        ),
     }
 }
 

@@ -9,7 +9,7 @@ use crc::{CRC_64_REDIS, Crc, Table};
 use super::Error;
 use crate::keyspace::Kind;
 use crate::level::{FIRST_LEVEL, REDIS_8_LEVEL};
-use crate::resp::Reply;
+use crate::resp::{Reply, refusal};
 
 // The types that kvd writes.
 pub(crate) const STRING: u8 = 0;
@@ -171,9 +171,7 @@ pub(crate) fn unseal_at(payload: &[u8], level: u16) -> Result<(&[u8], u16), Repl
     {
         return Ok((body, u16::from_le_bytes(*version)));
     }
-    Err(Reply::error(
-        "ERR DUMP payload version or checksum are wrong",
-    ))
+    refusal("ERR DUMP payload version or checksum are wrong")
 }
 
 pub(super) static CRC: Crc<u64, Table<16>> = Crc::<u64, Table<16>>::new(&CRC_64_REDIS);

@@ -2,7 +2,7 @@
 
 use super::format::VERSION;
 use super::{Bounds, Input, Output, seal, unseal};
-use crate::resp::Reply;
+use crate::resp::{Reply, refusal};
 
 pub(super) const LIBRARY: u8 = 245;
 
@@ -33,14 +33,12 @@ pub fn decode_libraries(payload: &[u8], room: u64) -> Result<Vec<Vec<u8>>, Reply
     let (mut input, mut codes) = (Input::new(&mut body, bounds), Vec::new());
     while let Ok([number]) = input.array() {
         if number != LIBRARY {
-            return Err(Reply::error("ERR given type is not a function"));
+            return refusal("ERR given type is not a function");
         }
         match input.string() {
             Ok(code) if code.starts_with(b"#!") => codes.push(code),
             _ => {
-                return Err(Reply::error(
-                    "ERR failed loading the given functions payload",
-                ));
+                return refusal("ERR failed loading the given functions payload");
             }
         }
     }

@@ -17,5 +17,5 @@ pub use decode::{DecodeError, ReplyDecoder};
 #[doc(hidden)]
 pub use parser::fuzz_requests;
 pub use parser::{Args, Limits, Parsed, ProtocolError, RequestParser};
-pub use reply::Reply;
+pub use reply::{Reply, refusal};
 pub use writer::{OutputBuffer, Protocol, write};

@@ -50,6 +50,11 @@ pub enum Reply {
     },
 }
 
+/// Fails with an [error reply](Reply::error).
+pub fn refusal<T, E: From<Reply>>(text: impl Into<Cow<'static, str>>) -> Result<T, E> {
+    Err(Reply::error(text).into())
+}
+
 impl Reply {
     /// The reply to a bare PING.
     pub const fn pong() -> Self {

@@ -1,7 +1,7 @@
 //! A cursor over a command's arguments, and the errors that the parsers share.
 
-use crate::resp::Reply;
 use crate::resp::number::{parse_double, parse_int};
+use crate::resp::{Reply, refusal};
 
 /// An error quotes no more than this of a client's argument.
 const SHOWN_BYTES_MAX: usize = 128;
@@ -101,9 +101,7 @@ pub(super) fn unsupported_value(option: &str, value: &[u8]) -> Reply {
 /// Fails if there are more than `max` of `what`.
 pub(super) fn at_most(count: usize, max: usize, what: &str) -> Result<(), Reply> {
     if count > max {
-        return Err(Reply::error(format!(
-            "ERR too many {what}: the limit is {max}"
-        )));
+        return refusal(format!("ERR too many {what}: the limit is {max}"));
     }
     Ok(())
 }

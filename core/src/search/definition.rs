@@ -11,8 +11,8 @@ use super::schema::{Element, FIELDS_MAX, Field, FieldKind, Metric, Schema, Vecto
 use super::text::{Language, StopWords};
 use crate::json::Path;
 use crate::keyspace::Kind;
-use crate::resp::Reply;
 use crate::resp::number::format_double;
+use crate::resp::{Reply, refusal};
 
 /// Every write compares its key with every prefix.
 const PREFIXES_MAX: usize = 1024;
@@ -92,7 +92,7 @@ impl Schema {
                 self.kind = match keyword(args.value("ON")?).as_str() {
                     "HASH" => Kind::Hash,
                     "JSON" => Kind::Json,
-                    _ => return Err(Reply::error("Invalid rule type")),
+                    _ => return refusal("Invalid rule type"),
                 }
             }
             "PREFIX" => {
@@ -112,7 +112,7 @@ impl Schema {
             "SCORE" => {
                 self.score = args.number("SCORE")?;
                 if !(0.0..=1.0).contains(&self.score) {
-                    return Err(Reply::error("Invalid score"));
+                    return refusal("Invalid score");
                 }
             }
             "STOPWORDS" => {
@@ -135,18 +135,16 @@ impl Schema {
 
     fn with_fields(mut self, mut args: Arguments<'_>) -> Result<Schema, Reply> {
         if args.rest().is_empty() {
-            return Err(Reply::error("Fields arguments are missing"));
+            return refusal("Fields arguments are missing");
         }
         while let Some(identifier) = args.next() {
             if self.fields.len() == FIELDS_MAX {
-                return Err(Reply::error(format!(
-                    "Schema is limited to {FIELDS_MAX} fields"
-                )));
+                return refusal(format!("Schema is limited to {FIELDS_MAX} fields"));
             }
             let field = parse_field(identifier, &mut args, self.kind == Kind::Json)?;
             if self.find(&field.name).is_some() {
                 let name = shown(&field.name);
-                return Err(Reply::error(format!("Duplicate field in schema - {name}")));
+                return refusal(format!("Duplicate field in schema - {name}"));
             }
             self.fields.push(field);
         }
@@ -177,10 +175,7 @@ fn parse_field(identifier: &[u8], args: &mut Arguments<'_>, is_json: bool) -> Re
     };
     let invalid = |what| Reply::error(format!("Invalid {what} for field `{}`", shown(name)));
     let Some(kind) = args.next() else {
-        return Err(Reply::error(format!(
-            "Field `{}` does not have a type",
-            shown(name)
-        )));
+        return refusal(format!("Field `{}` does not have a type", shown(name)));
     };
     let kind = match keyword(kind).as_str() {
         "TAG" => FieldKind::Tag {
@@ -231,7 +226,7 @@ fn parse_field_option(field: &mut Field, args: &mut Arguments<'_>) -> Result<boo
                 [byte] => Some(*byte),
                 // FT.INFO reports the default of JSON like this, and clients send it back.
                 [] if field.path.is_some() => None,
-                _ => return Err(Reply::error("Tag separator must be a single character")),
+                _ => return refusal("Tag separator must be a single character"),
             }
         }
         FieldKind::Tag {

@@ -21,7 +21,3 @@ impl From<Failure> for SearchError {
         SearchError::Keyspace(failure)
     }
 }
-
-pub(super) fn refusal<T>(text: impl Into<String>) -> Result<T, SearchError> {
-    Err(Reply::error(text.into()).into())
-}

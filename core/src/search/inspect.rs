@@ -2,14 +2,14 @@
 
 use super::arguments::shown;
 use super::catalog::Definition;
-use super::error::{SearchError, refusal};
+use super::error::SearchError;
 use super::evaluate::{Budget, Searcher};
 use super::index::{Index, POSTINGS, WORDS, terms};
 use super::info::Statistics;
 use super::schema::FieldKind;
 use crate::keyspace::indexes::share_before;
 use crate::keyspace::{Failure, View};
-use crate::resp::Reply;
+use crate::resp::{Reply, refusal};
 
 pub(crate) fn statistics(
     view: &View<'_>,

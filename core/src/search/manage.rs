@@ -6,11 +6,12 @@ use bytes::Bytes;
 
 use super::arguments::at_most;
 use super::catalog::{Catalog, Definition, Status};
-use super::error::{SearchError, refusal};
+use super::error::SearchError;
 use super::index::Index;
 use super::schema::Schema;
 use super::upkeep;
 use crate::keyspace::{Db, Failure, Txn, View};
+use crate::resp::refusal;
 
 /// The most indexes of a database, and the most aliases of an index. Every write to a key of the
 /// database is compared with the prefixes of each index.

@@ -10,7 +10,7 @@ use super::schema::{FIELDS_MAX, Schema};
 use super::text::Language;
 use crate::json::Path;
 use crate::keyspace::Kind;
-use crate::resp::Reply;
+use crate::resp::{Reply, refusal};
 
 /// The largest offset and the largest count of LIMIT, as in Redis.
 const RESULTS_MAX: usize = 1_000_000;
@@ -88,7 +88,7 @@ impl SearchRequest {
                     keys = Some(list.map(Bytes::copy_from_slice).collect());
                 }
                 "SORTBY" if sort.is_some() => {
-                    return Err(Reply::error("Multiple SORTBY steps are not allowed"));
+                    return refusal("Multiple SORTBY steps are not allowed");
                 }
                 "SORTBY" => sort = Some((args.value("SORTBY")?, parse_direction(&mut args))),
                 option @ ("FILTER" | "GEOFILTER") => {
@@ -199,22 +199,15 @@ impl<'a> SharedOptions<'a> {
     fn parse_parameters(&mut self, list: &[&'a [u8]]) -> Result<(), Reply> {
         let parameters = &mut self.syntax.parameters;
         if !parameters.is_empty() {
-            return Err(Reply::error(
-                "Multiple PARAMS are not allowed. Parameters can be defined only once",
-            ));
+            return refusal("Multiple PARAMS are not allowed. Parameters can be defined only once");
         }
         let (pairs, []) = list.as_chunks::<2>() else {
-            return Err(Reply::error(
-                "Parameters must be specified in PARAM VALUE pairs",
-            ));
+            return refusal("Parameters must be specified in PARAM VALUE pairs");
         };
         parameters.extend(pairs.iter().map(|&[name, value]| (name, value)));
         parameters.sort_unstable_by_key(|&(name, _)| name);
         match parameters.windows(2).find(|pair| pair[0].0 == pair[1].0) {
-            Some(pair) => Err(Reply::error(format!(
-                "Duplicate parameter `{}`",
-                shown(pair[0].0)
-            ))),
+            Some(pair) => refusal(format!("Duplicate parameter `{}`", shown(pair[0].0))),
             None => Ok(()),
         }
     }
@@ -225,9 +218,7 @@ pub(super) fn parse_limit(args: &mut Arguments<'_>) -> Result<(usize, usize), Re
     let (offset, count) = (args.count("LIMIT")?, args.count("LIMIT")?);
     for (name, value) in [("LIMIT", count), ("OFFSET", offset)] {
         if value > RESULTS_MAX {
-            return Err(Reply::error(format!(
-                "{name} exceeds maximum of {RESULTS_MAX}"
-            )));
+            return refusal(format!("{name} exceeds maximum of {RESULTS_MAX}"));
         }
     }
     Ok((offset, count))

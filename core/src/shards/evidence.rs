@@ -5,10 +5,11 @@
 //! because a member that merely lags would find the same.
 
 use super::state::Local;
-use super::{Map, MoveId, Outcome, Run, ShardId, ShardState, refusal, show_ranges};
+use super::{Map, MoveId, Outcome, Run, ShardId, ShardState, show_ranges};
 use crate::command::replicated::acl::USERS_KEY;
 use crate::command::replicated::ingest::has_data;
 use crate::keyspace::{Phase, SlotRange, SlotState, Txn};
+use crate::resp::refusal;
 use crate::shards::map::joined;
 
 impl ShardState {

@@ -4,12 +4,13 @@ use bytes::Bytes;
 use xxhash_rust::xxh3::Xxh3;
 
 use super::state::Local;
-use super::{Map, Member, Outcome, Shard, ShardId, ShardState, refusal};
+use super::{Map, Member, Outcome, Shard, ShardId, ShardState};
 use crate::command::replicated::acl::{USERS_KEY, adopt_users};
 use crate::command::replicated::eval::{self, Catalog, Library};
 use crate::command::replicated::ingest::has_data;
 use crate::keyspace::libraries::library_codes;
 use crate::keyspace::{Phase, SlotState, Txn, View};
+use crate::resp::refusal;
 use crate::search::upkeep::has_indexes;
 use crate::wire_struct;
 

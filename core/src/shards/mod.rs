@@ -45,10 +45,5 @@ pub use self::step::{Handover, MoveId, Step};
 pub use self::stock::{Holdings, Stock};
 pub use self::succession::{Conflict, Plan, Running, Succession};
 use crate::command::Failure;
-use crate::resp::Reply;
 
 type Outcome<T = ()> = Result<T, Failure>;
-
-fn refusal<T>(text: impl Into<String>) -> Outcome<T> {
-    Err(Reply::error(text.into()).into())
-}

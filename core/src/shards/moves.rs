@@ -5,12 +5,12 @@
 
 use super::{
     Chunk, Handover, Move, MoveId, Outcome, Run, ShardId, ShardState, is_importing,
-    libraries_digest, refusal,
+    libraries_digest,
 };
 use crate::command::replicated::once;
 use crate::keyspace::{Phase, SlotRange, Txn};
 use crate::level::HISTORY_LEVEL;
-use crate::resp::Reply;
+use crate::resp::{Reply, refusal};
 
 /// The most records, and tokens with their replies, that one entry deletes.
 const DISCARDED_RECORDS_MAX: usize = if cfg!(test) { 3 } else { 4096 };

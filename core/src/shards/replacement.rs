@@ -5,12 +5,13 @@
 
 use super::doubts::Doubts;
 use super::map::{joined, overlap};
+use super::show_ranges;
 use super::state::{Lineage, Local};
 use super::stock::age_at_handover;
 use super::{Definitions, Holdings, Map, Outcome, Run, Shard, ShardId, ShardState, Stock};
-use super::{refusal, show_ranges};
 use crate::keyspace::{Phase, SlotRange, SlotState, Txn};
 use crate::level::HISTORY_LEVEL;
+use crate::resp::refusal;
 use crate::wire_struct;
 
 /// What a running shard commits for a replacement.

@@ -11,9 +11,10 @@
 
 use super::doubts::Doubts;
 use super::wire::Wire;
-use super::{Map, Outcome, Shard, ShardId, refusal};
+use super::{Map, Outcome, Shard, ShardId};
 use crate::keyspace::{self, Ownership, Phase, SlotRange, SlotSet, SlotState, Txn, View};
 use crate::level::HISTORY_LEVEL;
+use crate::resp::refusal;
 use crate::search::upkeep::discard_dropped;
 use crate::wire_struct;
 

@@ -11,6 +11,7 @@ use super::wire::Wire as _;
 use super::*;
 use crate::command::{self, Call};
 use crate::keyspace::{Limits, Phase, SlotRange, SlotUse, Txn, Verdict, View, slot, snapshot};
+use crate::resp::Reply;
 use crate::storage::fixtures::mark;
 use crate::storage::{MemoryEngine, Store};
 

@@ -9,7 +9,7 @@ use kvd_core::command::replicated::ingest::check_writable;
 use kvd_core::command::{Failure, Spec};
 use kvd_core::keyspace::{Db, LongSavepoint, Ownership, Txn, View};
 use kvd_core::level::Redis;
-use kvd_core::resp::Reply;
+use kvd_core::resp::{Reply, refusal};
 use kvd_core::storage;
 
 use super::budget::Budget;
@@ -64,10 +64,6 @@ pub(super) struct Execution<'e, 'a> {
     pub(super) grows: bool,
     /// The engine failed under one of the script's commands.
     pub(super) fault: Option<storage::Error>,
-}
-
-fn refusal<T>(text: impl Into<String>) -> Result<T, Failure> {
-    Err(Reply::error(text.into()).into())
 }
 
 impl<'e, 'a> Execution<'e, 'a> {
@@ -184,9 +180,9 @@ impl<'e, 'a> Execution<'e, 'a> {
     pub(super) fn check_size(&self, reply_bytes: usize) -> Result<(), Reply> {
         let limit = self.allowance.bytes;
         match self.effects.bytes() + reply_bytes > limit {
-            true => Err(Reply::error(format!(
+            true => refusal(format!(
                 "ERR script's writes and reply exceed the size limit of {limit} bytes; nothing was written (max-entry-bytes)"
-            ))),
+            )),
             false => Ok(()),
         }
     }

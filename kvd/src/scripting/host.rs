@@ -4,7 +4,7 @@ use kvd_core::command;
 use kvd_core::command::{Action, Call, Effect, Failure, Flags, Kind, Spec, slots};
 use kvd_core::keyspace::Verdict;
 use kvd_core::level::Redis;
-use kvd_core::resp::{Protocol, Reply};
+use kvd_core::resp::{Protocol, Reply, refusal};
 use tokio::time::Instant;
 
 use super::budget::{Aborted, MEMORY_BYTES_MAX};
@@ -185,9 +185,7 @@ impl Execution<'_, '_> {
 fn allowed(args: &[&[u8]], redis: Redis) -> Result<&'static Spec, Reply> {
     let spec = command::lookup(args).map_err(|_| unknown())?;
     if !spec.accepts(args.len()) {
-        return Err(Reply::error(
-            "ERR Wrong number of args calling Redis command from script",
-        ));
+        return refusal("ERR Wrong number of args calling Redis command from script");
     }
     if spec.has(Flags::NOSCRIPT) || spec.has(Flags::DEBUG) || spec.has(Flags::ABOUT_TOKENS) {
         return Err(not_allowed());
@@ -200,9 +198,9 @@ fn allowed(args: &[&[u8]], redis: Redis) -> Result<&'static Spec, Reply> {
     }
     if command::has_block_option(spec, args) {
         let name = String::from_utf8_lossy(args[0]);
-        return Err(Reply::error(format!(
+        return refusal(format!(
             "ERR {name} command is not allowed with BLOCK option from scripts"
-        )));
+        ));
     }
     Ok(spec)
 }

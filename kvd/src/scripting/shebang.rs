@@ -1,8 +1,8 @@
 //! The `#!lua` line that starts a library, and may start a script.
 
 use kvd_core::command::replicated::eval::{ScriptFlags, parse_name};
-use kvd_core::resp::Reply;
 use kvd_core::resp::parser::split_words;
+use kvd_core::resp::{Reply, refusal};
 
 /// The words of the first line, and the code after it. The line end stays, to keep line numbers.
 fn split(body: &[u8]) -> Option<(Vec<String>, &[u8])> {
@@ -20,7 +20,7 @@ fn split(body: &[u8]) -> Option<(Vec<String>, &[u8])> {
 }
 
 fn invalid<T>(text: &str, detail: &str) -> Result<T, Reply> {
-    Err(Reply::error(format!("ERR {text}{detail}")))
+    refusal(format!("ERR {text}{detail}"))
 }
 
 /// A script's flags, if it has a shebang, and its code.
@@ -78,6 +78,6 @@ pub(super) fn of_library(body: &[u8]) -> Result<(String, &[u8]), Reply> {
     parse_name(name.as_bytes()).or_else(|why| invalid(why, ""))?;
     match &words[0]["#!".len()..] {
         engine if engine.eq_ignore_ascii_case("lua") => Ok((name.to_owned(), code)),
-        engine => Err(Reply::error(format!("ERR Engine '{engine}' not found"))),
+        engine => refusal(format!("ERR Engine '{engine}' not found")),
     }
 }

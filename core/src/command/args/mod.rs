@@ -11,14 +11,14 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use crate::command::{Flags, Spec};
-use crate::resp::{Reply, number};
+use crate::resp::{Reply, number, refusal};
 
 /// Redis's maximum string length, which applies regardless of the cluster's limits.
 pub(super) const STRING_BYTES_MAX: u64 = 512 << 20;
 
 /// The error reply with this text.
 pub(super) fn error<T>(text: impl Into<String>) -> Result<T, Reply> {
-    Err(Reply::error(text.into()))
+    refusal(text.into())
 }
 
 /// `ERR syntax error`

@@ -19,7 +19,7 @@ use crate::keyspace::collection::Tree;
 use crate::keyspace::types::stream::Stream;
 use crate::keyspace::{Db, Kind, View};
 use crate::level::Redis;
-use crate::resp::Reply;
+use crate::resp::{Reply, refusal};
 
 /// An XREAD whose first reply is longer than this executes as an ordinary read.
 const FIRST_REPLY_BYTES_MAX: usize = 256 << 10;
@@ -316,9 +316,7 @@ impl Blocking {
             (Form::GroupRead(_), false) if redis >= Redis::V7_4 => {
                 stream::useful_attempts(&slices(&self.narrowed(at)), view)
             }
-            (Form::GroupRead(_), false) => {
-                Err(Reply::error("UNBLOCKED the stream key no longer exists").into())
-            }
+            (Form::GroupRead(_), false) => refusal("UNBLOCKED the stream key no longer exists"),
             (Form::GroupRead(_), true) => stream::deliverable(&slices(&self.narrowed(at)), view),
             (_, false) => Ok(0),
             (Form::Read, true) => {

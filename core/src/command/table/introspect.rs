@@ -9,7 +9,7 @@ use crate::command::table::columns::MovableKeys;
 use crate::command::table::flag_sets::ALWAYS;
 use crate::command::table::{TABLE, all, container, find_subcommand, syntax};
 use crate::command::{Flags, Group, Keys, Renames, Spec};
-use crate::resp::{Reply, glob};
+use crate::resp::{Reply, glob, refusal};
 
 pub(crate) const ROWS: &[Spec] =
     &[
@@ -119,7 +119,7 @@ fn info(args: &[&[u8]], names: &Renames) -> Answer {
         return command(args, names);
     }
     if args.len() > 2 + NAMES_MAX {
-        return Err(Reply::error(format!("ERR more than {NAMES_MAX} commands")));
+        return refusal(format!("ERR more than {NAMES_MAX} commands"));
     }
     ok(Reply::Array(
         args[2..]
@@ -252,7 +252,7 @@ fn search<const N: usize>(kind: &str, spec: [(&'static str, Reply); N]) -> Reply
 
 fn docs(args: &[&[u8]], names: &Renames) -> Answer {
     if args.len() > 2 + NAMES_MAX {
-        return Err(Reply::error(format!("ERR more than {NAMES_MAX} commands")));
+        return refusal(format!("ERR more than {NAMES_MAX} commands"));
     }
     let specs: Vec<&Spec> = if args.len() == 2 {
         offered(names).collect()

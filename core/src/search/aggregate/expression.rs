@@ -6,8 +6,8 @@ use bytes::Bytes;
 
 use super::functions::{self, Function};
 use super::value::Value;
-use crate::resp::Reply;
 use crate::resp::number::parse_double;
+use crate::resp::{Reply, refusal};
 use crate::search::arguments::{at_most, is, shown};
 use crate::search::text;
 
@@ -93,11 +93,11 @@ impl Expression {
             Expression::Constant(value) => value.clone(),
             Expression::Property { column, name } => match &row[*column] {
                 Value::Missing => {
-                    return Err(Reply::error(format!(
+                    return refusal(format!(
                         "Could not find the value for a parameter name, consider using EXISTS if \
                          applicable for {}",
                         shown(name)
-                    )));
+                    ));
                 }
                 value => value.clone(),
             },
@@ -254,7 +254,7 @@ impl<'a> Parser<'a> {
             return match &name[..] {
                 name if is(name, "NULL") => Ok(Expression::Constant(Value::Null)),
                 name if is(name, "inf") => Ok(Expression::Constant(f64::INFINITY.into())),
-                name => Err(Reply::error(format!("Unknown symbol '{}'", shown(name)))),
+                name => refusal(format!("Unknown symbol '{}'", shown(name))),
             };
         }
         let mut arguments = Vec::new();

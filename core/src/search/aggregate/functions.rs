@@ -6,7 +6,7 @@ use bytes::Bytes;
 use memchr::memmem;
 
 use super::value::{VALUE_BYTES, Value};
-use crate::resp::Reply;
+use crate::resp::{Reply, refusal};
 use crate::search::arguments::{at_most, is, unsupported_value};
 use crate::search::text;
 
@@ -149,7 +149,7 @@ fn format(args: &[Value]) -> Result<Value, Reply> {
                 check_size(output.len() + piece.len())?;
                 output.extend_from_slice(&piece);
             }
-            _ => return Err(Reply::error("Unknown format specifier passed")),
+            _ => return refusal("Unknown format specifier passed"),
         }
     }
     Ok(Value::Text(output.into()))

@@ -9,7 +9,7 @@ use super::expression::{Expression, Scope};
 use super::group::Grouping;
 use super::reducer::Reducer;
 use super::sort::Sorting;
-use crate::resp::Reply;
+use crate::resp::{Reply, refusal};
 use crate::search::arguments::{Arguments, at_most, bad, keyword, shown};
 use crate::search::query::Query;
 use crate::search::request::{
@@ -222,9 +222,7 @@ impl Planner<'_> {
     ) -> Result<Option<Step>, Reply> {
         Ok(Some(match *clause {
             Clause::LoadAll | Clause::Load(_) if self.last_group.is_some() => {
-                return Err(Reply::error(
-                    "LOAD cannot be applied after projectors or reducers",
-                ));
+                return refusal("LOAD cannot be applied after projectors or reducers");
             }
             Clause::LoadAll => {
                 self.plan.loads_all = true;
@@ -356,10 +354,10 @@ impl Planner<'_> {
             .insert(Bytes::copy_from_slice(name), column)
             .is_some()
         {
-            return Err(Reply::error(format!(
+            return refusal(format!(
                 "Property `{}` specified more than once",
                 shown(name)
-            )));
+            ));
         }
         match self.last_group.map(|at| &mut self.plan.steps[at]) {
             Some(Step::Group(grouping)) => grouping.width += 1,
@@ -385,7 +383,7 @@ impl Scope for Planner<'_> {
 
     fn parameter(&mut self, name: &[u8]) -> Result<Bytes, Reply> {
         let Some(&value) = self.parameters.get(name) else {
-            return Err(Reply::error(format!("No such parameter `{}`", shown(name))));
+            return refusal(format!("No such parameter `{}`", shown(name)));
         };
         self.charge(value.len())?;
         Ok(Bytes::copy_from_slice(value))

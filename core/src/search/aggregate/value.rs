@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use crate::resp::Reply;
 use crate::resp::number::parse_double;
+use crate::resp::{Reply, refusal};
 use crate::search::number;
 
 /// What is counted for a value besides its bytes: itself, and its share of a container.
@@ -175,9 +175,7 @@ impl Budget {
     pub(super) fn check(&self, bytes: usize) -> Result<(), Reply> {
         if bytes > self.max - self.used {
             let max = self.max;
-            return Err(Reply::error(format!(
-                "ERR the aggregation needs more than {max} bytes"
-            )));
+            return refusal(format!("ERR the aggregation needs more than {max} bytes"));
         }
         Ok(())
     }

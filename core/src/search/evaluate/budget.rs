@@ -3,8 +3,8 @@
 use std::cell::Cell;
 use std::time::Duration;
 
-use crate::resp::Reply;
-use crate::search::error::{SearchError, refusal};
+use crate::resp::{Reply, refusal};
+use crate::search::error::SearchError;
 
 /// The time limit of a query without TIMEOUT. It includes the wait for a fill.
 const DEFAULT_TIME: Duration = Duration::from_secs(30);
@@ -60,7 +60,7 @@ impl<'a> Budget<'a> {
     /// Reads the clock, and fails if the time is over.
     pub(in crate::search) fn check_time(&self) -> Result<(), Reply> {
         if !self.has_time() {
-            return Err(Reply::error("Timeout limit was reached"));
+            return refusal("Timeout limit was reached");
         }
         Ok(())
     }

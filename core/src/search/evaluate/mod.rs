@@ -24,13 +24,14 @@ use self::scoring::{Scoring, Size};
 use super::catalog::Definition;
 use super::content::Content;
 use super::document;
-use super::error::{SearchError, refusal};
+use super::error::SearchError;
 use super::index::{DOCUMENTS, Index, POSTINGS, SortValue, Summary, terms};
 use super::query::{Node, Pattern, Query};
 use super::request::Scorer;
 use super::schema::Schema;
 use super::text::Language;
 use crate::keyspace::{Failure, View};
+use crate::resp::refusal;
 
 /// Reading a document takes as long as a scan of this many rows, or longer.
 const ROWS_PER_DOCUMENT: usize = 256;

@@ -7,10 +7,11 @@ use super::{
 };
 use crate::keyspace::collection::{Tree, padded};
 use crate::keyspace::{Failure, View};
+use crate::resp::refusal;
 use crate::search::arguments::shown;
 use crate::search::content::Content;
 use crate::search::document::{Document, Effort};
-use crate::search::error::{SearchError, refusal};
+use crate::search::error::SearchError;
 use crate::search::schema::{FieldKind, Schema};
 
 /// Records read per scan. A scan callback cannot read their contents itself.

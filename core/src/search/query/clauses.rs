@@ -6,8 +6,8 @@ use bytes::Bytes;
 
 use super::scanner::Scanner;
 use super::{Nearest, Node, Pattern, Probe, ranges, terms};
-use crate::resp::Reply;
 use crate::resp::number::parse_double;
+use crate::resp::{Reply, refusal};
 use crate::search::arguments::{at_most, is, keyword, parse_count, shown, unsupported};
 use crate::search::schema::{FieldKind, Schema};
 use crate::search::text;
@@ -95,10 +95,10 @@ pub(super) fn missing(scanner: &mut Scanner<'_>, schema: &Schema) -> Result<Node
     scanner.expect(")")?;
     match schema.find(&name.text) {
         None => Err(scanner.error_at("Unknown field", name.offset)),
-        Some(field) if !schema.fields[field].indexes_missing => Err(Reply::error(format!(
+        Some(field) if !schema.fields[field].indexes_missing => refusal(format!(
             "'ismissing' requires field '{}' to be defined with 'INDEXMISSING'",
             shown(&name.text)
-        ))),
+        )),
         Some(field) if !schema.fields[field].is_indexed => {
             Err(unsupported("ismissing with NOINDEX"))
         }
@@ -228,12 +228,12 @@ fn probe(
     };
     let vector = scanner.parameter(parameter)?;
     if vector.len() != definition.bytes() {
-        return Err(Reply::error(format!(
+        return refusal(format!(
             "Error parsing vector similarity query: query vector blob size ({}) does not match \
              index's expected size ({}).",
             vector.len(),
             definition.bytes()
-        )));
+        ));
     }
     Ok(Probe {
         field,
@@ -295,9 +295,7 @@ pub(super) fn nearest(scanner: &mut Scanner<'_>, schema: &Schema) -> Result<Near
 fn set_vector_option(probe: &mut Probe, name: &[u8], value: &[u8]) -> Result<(), Reply> {
     match keyword(name).as_str() {
         "YIELD_DISTANCE_AS" if probe.distance_name.is_some() => {
-            return Err(Reply::error(
-                "Distance field was specified twice for vector query",
-            ));
+            return refusal("Distance field was specified twice for vector query");
         }
         "YIELD_DISTANCE_AS" => probe.distance_name = Some(text::unescape(value).into()),
         // These trade recall for speed, and every search is exact.

@@ -3,8 +3,8 @@
 use std::ops::Bound;
 
 use super::Node;
-use crate::resp::Reply;
 use crate::resp::number::parse_double;
+use crate::resp::{Reply, refusal};
 use crate::search::arguments::{keyword, shown};
 
 /// The numbers between two bounds. A `(` before a bound excludes it.
@@ -36,7 +36,7 @@ pub(in crate::search) fn circle(field: usize, parts: [&[u8]; 4]) -> Result<Node,
         "KM" => 1000.0,
         "MI" => 1609.34,
         "FT" => 0.3048,
-        _ => return Err(Reply::error("Invalid GeoFilter unit")),
+        _ => return refusal("Invalid GeoFilter unit"),
     };
     Ok(Node::Radius {
         field,

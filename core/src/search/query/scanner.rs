@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::resp::Reply;
+use crate::resp::{Reply, refusal};
 use crate::search::arguments::{at_most, shown};
 use crate::search::text;
 
@@ -160,7 +160,7 @@ impl<'a> Scanner<'a> {
     pub(super) fn parameter(&mut self, name: &[u8]) -> Result<&'a [u8], Reply> {
         self.require_dialect_2("a parameter")?;
         let Some(&value) = self.parameters.get(name) else {
-            return Err(Reply::error(format!("No such parameter `{}`", shown(name))));
+            return refusal(format!("No such parameter `{}`", shown(name)));
         };
         self.charge(0, value.len())?;
         Ok(value)
@@ -188,9 +188,7 @@ impl<'a> Scanner<'a> {
     pub(super) fn require_dialect_2(&self, what: &str) -> Result<(), Reply> {
         if self.is_legacy {
             let place = self.place(self.at);
-            return Err(Reply::error(format!(
-                "Syntax error {place}: {what} needs DIALECT 2"
-            )));
+            return refusal(format!("Syntax error {place}: {what} needs DIALECT 2"));
         }
         Ok(())
     }

@@ -14,7 +14,7 @@ use kvd_core::keyspace::Db;
 use kvd_core::keyspace::collection::ENGINE_VALUE_BYTES;
 use kvd_core::level::{DATA_TYPES_LEVEL, DOCUMENTS_LEVEL, FEATURE_LEVEL, FIRST_LEVEL};
 use kvd_core::lock::Locked as _;
-use kvd_core::resp::Reply;
+use kvd_core::resp::{Reply, refusal};
 use kvd_core::{command, storage};
 use tokio::time::{sleep, timeout};
 
@@ -124,10 +124,10 @@ impl Levels {
                 names.join(", ")
             ),
         };
-        Err(Reply::error(format!(
+        refusal(format!(
             "ERR '{name}' needs feature level {required} and the cluster is at {}; {remedy}",
             self.core.feature_level()
-        )))
+        ))
     }
 
     /// The names of the members that keep the cluster from rising to `level`.

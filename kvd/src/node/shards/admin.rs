@@ -2,12 +2,12 @@
 
 use kvd_core::command::session::shard::Addition;
 use kvd_core::keyspace::SlotRange;
-use kvd_core::resp::Reply;
+use kvd_core::resp::{Reply, refusal};
 use kvd_core::shards::{Definitions, Map, Shard, Step};
 
 use super::link::{Depth, Question};
 use super::status::FIRST_NAME;
-use super::{Outcome, ShardNode, reason, refusal};
+use super::{Outcome, ShardNode, reason};
 
 impl ShardNode {
     pub(super) async fn add(&self, addition: Addition) -> Outcome<Reply> {

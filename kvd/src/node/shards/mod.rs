@@ -22,7 +22,7 @@ use std::time::Duration;
 use derive_new::new;
 use kvd_core::command::Failure;
 use kvd_core::keyspace::View;
-use kvd_core::resp::Reply;
+use kvd_core::resp::{Reply, refusal};
 use kvd_core::shards::wire::Wire as _;
 use kvd_core::shards::{Chunk, Copier, Member, Step};
 use tokio::time::{Instant, timeout};
@@ -54,10 +54,6 @@ const CHUNK_BYTES: usize = 256 << 10;
 
 /// `Err` is the reply for the client.
 type Outcome<T = ()> = Result<T, Reply>;
-
-fn refusal<T>(text: impl Into<String>) -> Outcome<T> {
-    Err(Reply::error(text.into()))
-}
 
 /// The text of an error without its prefix.
 fn reason(error: &Reply) -> &str {

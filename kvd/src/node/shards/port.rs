@@ -5,12 +5,12 @@ use std::time::Duration;
 
 use derive_new::new;
 use kvd_core::command::session::shard::{Replacement, Request as Command};
-use kvd_core::resp::Reply;
+use kvd_core::resp::{Reply, refusal};
 use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::link::Call;
-use super::{Mover, Outcome, RETRY_AFTER, ShardNode, refusal};
+use super::{Mover, Outcome, RETRY_AFTER, ShardNode};
 use crate::node::core::{AskError, Core};
 use crate::node::messages::Response;
 use crate::node::setup::NodeMetrics;

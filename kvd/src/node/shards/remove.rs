@@ -7,11 +7,11 @@
 use futures_util::future::join_all;
 use kvd_core::keyspace::Phase;
 use kvd_core::level::HISTORY_LEVEL;
-use kvd_core::resp::Reply;
+use kvd_core::resp::{Reply, refusal};
 use kvd_core::shards::{Map, Shard, ShardState, Step};
 
 use super::link::{Depth, Question};
-use super::{Outcome, ShardNode, refusal};
+use super::{Outcome, ShardNode};
 
 impl ShardNode {
     pub(super) async fn remove(&self, name: &str) -> Outcome<Reply> {

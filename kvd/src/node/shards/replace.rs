@@ -5,13 +5,13 @@
 use kvd_core::command::session::shard::Replacement;
 use kvd_core::keyspace::SlotRange;
 use kvd_core::level::{EMPTY_REPLACEMENT_LEVEL, HISTORY_LEVEL};
-use kvd_core::resp::Reply;
+use kvd_core::resp::{Reply, refusal};
 use kvd_core::shards::{Conflict, Definitions, Holdings, Map, Plan, Shard, ShardId, Step, Stock};
 use kvd_core::shards::{ShardState, Succession, is_importing, joined, show_ranges};
 
 use super::link::{Depth, Question};
 use super::survey::{Others, Survey, as_running};
-use super::{Outcome, ShardNode, reason, refusal};
+use super::{Outcome, ShardNode, reason};
 use crate::routing::Table;
 
 impl ShardNode {
@@ -175,7 +175,8 @@ impl ShardNode {
             }
             _ => login.admits(&own),
         };
-        checked.or_else(|it| refusal(format!("ERR this cluster cannot replace a shard: {it}")))?;
+        checked
+            .map_err(|it| Reply::error(format!("ERR this cluster cannot replace a shard: {it}")))?;
         if !holdings.is_empty() {
             return Ok(None);
         }

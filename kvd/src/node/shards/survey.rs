@@ -3,10 +3,11 @@
 use std::collections::BTreeSet;
 
 use futures_util::future::join_all;
+use kvd_core::resp::refusal;
 use kvd_core::shards::{Map, Running, Shard, ShardId, ShardState, Stock};
 
 use super::link::{DefaultLogin, Depth, Description, Question};
-use super::{Outcome, ShardNode, refusal};
+use super::{Outcome, ShardNode};
 
 /// The merged map, and every answer.
 pub(super) struct Survey {

@@ -7,12 +7,13 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use kvd_core::keyspace::{Phase, SlotRange};
 use kvd_core::level::{HISTORY_LEVEL, SHARDS_LEVEL};
+use kvd_core::resp::refusal;
 use kvd_core::shards::{Map, MoveId, Shard, ShardId, ShardState, Step, stand_in_map};
 use tokio::time::{sleep, timeout};
 
 use super::link::{Depth, Description, Question};
 use super::status::FIRST_NAME;
-use super::{Outcome, RETRY_AFTER, ShardNode, refusal};
+use super::{Outcome, RETRY_AFTER, ShardNode};
 use crate::routing::{Finding, Table};
 
 /// The delay before a fence that could not be committed is proposed again.

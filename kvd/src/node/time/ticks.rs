@@ -7,7 +7,7 @@ use std::time::Duration;
 use derive_new::new;
 use kvd_core::keyspace::{Failure, View};
 use kvd_core::level::RESET_TIME_LEVEL;
-use kvd_core::resp::Reply;
+use kvd_core::resp::{Reply, refusal};
 use kvd_core::search;
 use tokio::time::{Instant, sleep};
 
@@ -128,9 +128,7 @@ impl Ticker {
         let majority = self.time.majority().await;
         let majority = majority.ok_or_else(outcome::cluster_down)?;
         if majority.latest - majority.earliest > RESET_SKEW_MS_MAX {
-            return Err(Reply::error(
-                "ERR the clocks of the reachable voters disagree; correct them first",
-            ));
+            return refusal("ERR the clocks of the reachable voters disagree; correct them first");
         }
         let mut reset = GroupBuilder::internal();
         reset.command(&[META_RESET_TIME]);

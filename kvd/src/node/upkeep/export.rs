@@ -10,7 +10,7 @@ use std::sync::{Arc, Weak};
 use kvd_core::command::session::sync::SHARDED;
 use kvd_core::keyspace::{View, snapshot};
 use kvd_core::rdb::export;
-use kvd_core::resp::Reply;
+use kvd_core::resp::{Reply, refusal};
 use kvd_core::search;
 use kvd_core::shards::Label;
 use kvd_core::storage::Store;
@@ -62,7 +62,7 @@ impl Exporter {
             self.spool_guarded("RDB file", move |store, file| write(store, options, file));
         match written.await? {
             (Some(summary), spool) => Ok((summary, spool)),
-            (None, _) => Err(Reply::error(SHARDED)),
+            (None, _) => refusal(SHARDED),
         }
     }
 

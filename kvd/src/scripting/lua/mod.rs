@@ -26,7 +26,7 @@ use std::sync::Arc;
 
 use kvd_core::command::replicated::eval::{FunctionInfo, ScriptFlags};
 use kvd_core::level::Redis;
-use kvd_core::resp::{Protocol, Reply};
+use kvd_core::resp::{Protocol, Reply, refusal};
 use mlua::{Function, HookTriggers, Lua, LuaOptions, RegistryKey, StdLib, Value, VmState};
 
 use self::bridge::Ending;
@@ -214,7 +214,7 @@ impl Interpreter {
         let registered = run(&self.lua).registered.take().unwrap_or_default();
         if let (false, problem, status) = result.map_err(|error| self.failure(CONTEXT, &error))? {
             let text = errors::uncaught(&self.lua, &problem, &status);
-            return Err(Reply::error(format!("ERR {CONTEXT}{text}")));
+            return refusal(format!("ERR {CONTEXT}{text}"));
         }
         let (mut infos, mut programs) = (Vec::new(), HashMap::new());
         for (key, (info, function)) in registered {

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use kvd_core::command::session::effect::Config;
 use kvd_core::keyspace::DATABASES;
 use kvd_core::lock::Locked as _;
-use kvd_core::resp::{Reply, glob};
+use kvd_core::resp::{Reply, glob, refusal};
 
 use self::tls::TlsChanges;
 use super::host::Host;
@@ -117,9 +117,9 @@ impl Configurator {
             let mut known = current.keys().copied();
             let reported = known.find(|name| is_spelling(given.as_bytes(), name));
             let Some(name) = reported.or_else(|| InertParameters::directive_named(given)) else {
-                return Err(Reply::error(format!(
+                return refusal(format!(
                     "ERR Unknown option or number of arguments for CONFIG SET - '{given}'"
-                )));
+                ));
             };
             if name != BACKEND_OPTION && names.contains(&name) {
                 return Err(set_failed(given, "duplicate parameter"));

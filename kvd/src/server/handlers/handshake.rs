@@ -3,7 +3,7 @@
 use kvd_core::command::replicated::acl::DEFAULT_USER;
 use kvd_core::command::session::effect::{Credentials, Hello, ReplyMode};
 use kvd_core::keyspace::Db;
-use kvd_core::resp::{Protocol, Reply};
+use kvd_core::resp::{Protocol, Reply, refusal};
 
 use super::replication::shown_status;
 use crate::access::{Caller, Context, Login};
@@ -29,11 +29,11 @@ pub(crate) async fn authenticate_hello(
         }
     }
     if !session.is_authenticated() {
-        return Err(Reply::error(
+        return refusal(
             "NOAUTH HELLO must be called with the client already authenticated, otherwise the \
              HELLO AUTH <user> <pass> option can be used to authenticate the client and select \
              the RESP protocol version at the same time",
-        ));
+        );
     }
     Ok(())
 }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use kvd_core::command::{Call, ReplySink};
 use kvd_core::keyspace::View;
-use kvd_core::resp::{OutputBuffer, Protocol, Reply};
+use kvd_core::resp::{OutputBuffer, Protocol, Reply, refusal};
 use kvd_core::{command, storage};
 
 use super::{
@@ -118,7 +118,7 @@ impl<'a> Collector<'a> {
         };
         if !self.may_block {
             self.has_refused_to_block = true;
-            return Err(Reply::error("ERR the reply needs a worker"));
+            return refusal("ERR the reply needs a worker");
         }
         self.reading.become_long();
         let error = match spool.write(&piece) {
@@ -132,10 +132,10 @@ impl<'a> Collector<'a> {
                 let lease = self.store.lease(piece.len());
                 Ok(Piece::Memory(piece, Some(lease)))
             }
-            None => Err(Reply::error(format!(
+            None => refusal(format!(
                 "ERR the reply fits neither in memory nor on disk: {error}; read less at a time, \
                  or raise the memory budget (maxmemory)"
-            ))),
+            )),
         }
     }
 }

@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 
 use kvd_core::command::{Flags, Role, Spec};
 use kvd_core::pubsub::Message;
-use kvd_core::resp::{Protocol, Reply};
+use kvd_core::resp::{Protocol, Reply, refusal};
 
 use super::Session;
 use crate::push::{Overflow, Push};
@@ -48,10 +48,10 @@ impl Session {
         if !self.in_subscriber_mode() || spec.has(Flags::WHILE_SUBSCRIBED) {
             return Ok(());
         }
-        Err(Reply::error(format!(
+        refusal(format!(
             "ERR Can't execute '{name}': only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / \
              RESET are allowed in this context"
-        )))
+        ))
     }
 
     /// The reply to PING in subscriber mode.

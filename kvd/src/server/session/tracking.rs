@@ -7,7 +7,7 @@ use derive_new::new;
 use kvd_core::command::session::effect::{self, TrackingOptions};
 use kvd_core::command::{Flags, Spec};
 use kvd_core::level::DATA_TYPES_LEVEL;
-use kvd_core::resp::Reply;
+use kvd_core::resp::{Reply, refusal};
 
 use crate::env::Env;
 use crate::push::{Inbox, Probe, Reader, ScriptReads, Tracking};
@@ -117,12 +117,12 @@ impl TrackingState {
                 other.map(|other| ("another provided", other))
             });
             if let Some((whose, other)) = found {
-                return Err(Reply::error(format!(
+                return refusal(format!(
                     "ERR Prefix '{}' overlaps with {whose} prefix '{}'. Prefixes for a single client \
                      must not overlap.",
                     shown(prefix),
                     shown(other),
-                )));
+                ));
             }
         }
         Ok(())

@@ -9,7 +9,7 @@ use crate::command::table::key_flags::KeyFlags;
 use crate::command::{Answer, Call, Failure, Spec};
 use crate::keyspace::{Expire, Txn, View};
 use crate::level::{FIRST_LEVEL, REDIS_8_LEVEL};
-use crate::resp::Reply;
+use crate::resp::{Reply, refusal};
 use crate::result_limit::ResultSize;
 
 pub(crate) const ROWS: &[Spec] = &Family::Bitmap.rows([Spec::write("bitop", -4, bitop)
@@ -173,7 +173,7 @@ fn lengths(view: &View<'_>, sources: &[&[u8]]) -> Result<(usize, usize), Failure
         total += len as u64;
         if total > SOURCE_BYTES_MAX {
             let text = format!("ERR sources of BITOP exceed {SOURCE_BYTES_MAX} bytes");
-            return Err(Reply::error(text).into());
+            return refusal(text);
         }
     }
     Ok((shortest, longest))

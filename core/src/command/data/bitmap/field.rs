@@ -7,8 +7,8 @@ use crate::command::table::flag_sets::{FAST, GROWS};
 use crate::command::table::key_flags::KeyFlags;
 use crate::command::{Answer, Call, Failure, Spec};
 use crate::keyspace::{Txn, View};
-use crate::resp::Reply;
 use crate::resp::number::parse_int;
+use crate::resp::{Reply, refusal};
 
 pub(crate) const ROWS: &[Spec] = &Family::Bitmap.rows([
     Spec::write("setbit", 4, setbit)
@@ -264,7 +264,7 @@ fn bitfield(call: &Call<'_>, txn: &mut Txn<'_>) -> Answer {
 fn bitfield_ro(call: &Call<'_>, view: &View<'_>) -> Answer {
     let operations = parse_operations(call.args)?;
     if operations.iter().any(|op| op.write.is_some()) {
-        return Err(Reply::error("ERR BITFIELD_RO only supports the GET subcommand").into());
+        return refusal("ERR BITFIELD_RO only supports the GET subcommand");
     }
     Ok(Reply::Array(evaluate(view, call.args[1], &operations)?.1))
 }

@@ -11,7 +11,7 @@ use crate::command::table::flag_sets::COSTLY;
 use crate::command::{Answer, Call, Failure, Spec};
 use crate::keyspace::View;
 use crate::level::Redis;
-use crate::resp::Reply;
+use crate::resp::{Reply, refusal};
 
 pub(crate) const ROWS: &[Spec] = &Family::Bitmap.rows([
     Spec::read("bitcount", -2, bitcount)
@@ -154,7 +154,7 @@ fn bitpos(call: &Call<'_>, view: &View<'_>) -> Answer {
     let (seeks_zero, skipped) = match integer(call.args[2])? {
         0 => (true, u8::MAX),
         1 => (false, 0),
-        _ => return Err(Reply::error("ERR The bit argument must be 1 or 0.").into()),
+        _ => return refusal("ERR The bit argument must be 1 or 0."),
     };
     let (span, mut found) = (Span::of_bitpos(&call.args[3..]), None);
     let searched = scan(view, call.args[1], span, skipped, |at, piece| {

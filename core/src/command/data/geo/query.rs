@@ -8,7 +8,7 @@ use crate::command::args::{
     double, double_or, error, integer, keyword, printable, syntax_error, take,
 };
 use crate::keyspace::types::sorted_set::SortedSet;
-use crate::resp::Reply;
+use crate::resp::{Reply, refusal};
 
 /// How a command gives its area.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -134,7 +134,7 @@ impl<'a> Query<'a> {
     fn set_member(&mut self, [member]: [&[u8]; 1], set: &SortedSet<'_>) -> Result<(), Failure> {
         (self.centre, self.from_member) = (position(set, member)?, true);
         if self.centre.is_none() && set.len() > 0 {
-            return Err(Reply::error("ERR could not decode requested zset member").into());
+            return refusal("ERR could not decode requested zset member");
         }
         Ok(())
     }

@@ -11,7 +11,7 @@ use crate::command::table::flag_sets::COSTLY;
 use crate::command::{Call, Failure, INLINE_RANGE_BYTES_MAX, Spec, too_long};
 use crate::json::{Evaluator, Format, TooLong, Value, Writer};
 use crate::keyspace::{self, View};
-use crate::resp::Reply;
+use crate::resp::{Reply, refusal};
 
 pub(crate) const ROWS: &[Spec] = &Family::Json.rows([
     row(
@@ -52,7 +52,7 @@ enum Absence<'q> {
 impl<'a> Query<'a> {
     fn parse(mut args: &[&'a [u8]]) -> Result<Self, Failure> {
         if args.len() > PATHS_MAX {
-            return Err(Reply::error(format!("ERR more than {PATHS_MAX} paths")).into());
+            return refusal(format!("ERR more than {PATHS_MAX} paths"));
         }
         let (mut format, mut paths, mut bytes) = (Format::default(), Vec::new(), 0);
         while let Some(&arg) = args.split_off_first() {
@@ -63,14 +63,14 @@ impl<'a> Query<'a> {
             } else if is_word(arg, "SPACE") {
                 [format.space] = take(&mut args)?;
             } else if is_word(arg, "FORMAT") && !args.is_empty() {
-                return Err(Reply::error("ERR FORMAT is not supported").into());
+                return refusal("ERR FORMAT is not supported");
             } else if !is_word(arg, "NOESCAPE") {
                 paths.push(PathArg::parse(arg)?);
                 bytes += arg.len();
             }
             if bytes > PATHS_BYTES_MAX {
                 let text = format!("ERR the paths are longer than {PATHS_BYTES_MAX} bytes");
-                return Err(Reply::error(text).into());
+                return refusal(text);
             }
         }
         if paths.is_empty() {

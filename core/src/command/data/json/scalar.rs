@@ -7,7 +7,7 @@ use crate::command::table::flag_sets::{COSTLY, GROWS};
 use crate::command::{Answer, Call, Spec};
 use crate::json::{self, Path, Value};
 use crate::keyspace::{Txn, View};
-use crate::resp::Reply;
+use crate::resp::{Reply, refusal};
 
 pub(crate) const ROWS: &[Spec] = &Family::Json.rows([
     row(
@@ -97,13 +97,11 @@ fn calculate(call: &Call<'_>, txn: &mut Txn<'_>, operation: &Operation) -> Answe
     };
     let operand = json::parse(call.args[3])?;
     if operand.as_f64().is_none() {
-        return Err(Reply::error("ERR bad input number").into());
+        return refusal("ERR bad input number");
     }
     change.apply_listing(txn, |value| match operation.of(value, &operand) {
         None => Ok(None),
-        Some(Value::Float(result)) if !result.is_finite() => {
-            Err(Reply::error("ERR result is not a number").into())
-        }
+        Some(Value::Float(result)) if !result.is_finite() => refusal("ERR result is not a number"),
         Some(result) => {
             *value = result;
             Ok(number_reply(value))

@@ -10,7 +10,7 @@ use crate::command::table::flag_sets::GROWS;
 use crate::command::{Answer, Call, Failure, Spec};
 use crate::json::{self, Evaluator, LastStep, Targets, Value};
 use crate::keyspace::{self, Expire, Kind, Txn};
-use crate::resp::Reply;
+use crate::resp::{Reply, refusal};
 
 pub(crate) const ROWS: &[Spec] = &Family::Json.rows([
     row(
@@ -65,7 +65,7 @@ fn set(call: &Call<'_>, txn: &mut Txn<'_>) -> Answer {
             Mode::Set if is_word(option, "NX") => Mode::OnlyCreate,
             Mode::Set if is_word(option, "XX") => Mode::OnlyReplace,
             _ if is_word(option, "FPHA") => {
-                return Err(Reply::error("ERR FPHA is not supported").into());
+                return refusal("ERR FPHA is not supported");
             }
             _ => return Err(syntax_error().into()),
         };
@@ -134,7 +134,7 @@ impl Put<'_> {
             if self.mode == Mode::OnlyReplace {
                 return Ok(false);
             }
-            return Err(Reply::error("ERR new objects must be created at the root").into());
+            return refusal("ERR new objects must be created at the root");
         };
         let targets = Targets::new(&self.at.path.select_with(&document, evaluator)?);
         let is_written = match (targets.len(), self.mode) {
@@ -182,7 +182,7 @@ impl Put<'_> {
         let name = match self.at.path.last_step() {
             Some(LastStep::Member(name)) => name,
             Some(LastStep::Element) if parents.iter().any(|it| matches!(it, Value::Array(_))) => {
-                return Err(Reply::error("ERR array index out of range").into());
+                return refusal("ERR array index out of range");
             }
             _ => return Ok(false),
         };

@@ -6,7 +6,7 @@ use crate::command::table::key_flags::KeyFlags;
 use crate::command::{Answer, Call, Flags, Group, Role, Spec};
 use crate::keyspace::{Db, Kind, Txn};
 use crate::level::{DATA_TYPES_LEVEL, FIRST_LEVEL};
-use crate::resp::Reply;
+use crate::resp::{Reply, refusal};
 use crate::result_limit::ResultSize;
 
 pub(crate) const ROWS: &[Spec] = &Group::Generic.rows([
@@ -149,7 +149,7 @@ fn copy(call: &Call<'_>, txn: &mut Txn<'_>) -> Answer {
     let options = CopyOptions::parse(call.args)?;
     let (from, db, to) = (call.args[1], options.db.unwrap_or(txn.db()), call.args[2]);
     if (txn.db(), from) == (db, to) {
-        return Err(Reply::error(SAME_OBJECT).into());
+        return refusal(SAME_OBJECT);
     }
     let kind = txn.view().kind(from)?;
     if kind.is_none() || (!options.replace && txn.view().select(db)?.exists(to)?) {
@@ -168,7 +168,7 @@ fn copy(call: &Call<'_>, txn: &mut Txn<'_>) -> Answer {
 fn move_key(call: &Call<'_>, txn: &mut Txn<'_>) -> Answer {
     let (key, db) = (call.args[1], parse(call.args[2])?);
     if db == txn.db() {
-        return Err(Reply::error(SAME_OBJECT).into());
+        return refusal(SAME_OBJECT);
     }
     if txn.view().select(db)?.exists(key)? || !txn.move_to(key, db, key)? {
         return Ok(Reply::Int(0));
@@ -187,7 +187,7 @@ fn swapped(args: &[&[u8]]) -> Result<(Db, Db), Reply> {
 fn swapdb(call: &Call<'_>, txn: &mut Txn<'_>) -> Answer {
     let (first, second) = swapped(call.args)?;
     if txn.slot_state().is_shared {
-        return Err(Reply::error("ERR SWAPDB is not allowed in cluster mode").into());
+        return refusal("ERR SWAPDB is not allowed in cluster mode");
     }
     txn.swap_databases(first, second)?;
     Ok(Reply::Ok)

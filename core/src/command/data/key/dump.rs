@@ -10,7 +10,7 @@ use crate::keyspace::{Expire, Txn, View};
 use crate::level::{DATA_TYPES_LEVEL, DOCUMENTS_LEVEL};
 use crate::rdb;
 use crate::rdb::{Bounds, Encoding, Input};
-use crate::resp::Reply;
+use crate::resp::{Reply, refusal};
 use crate::result_limit::{RESULT_BYTES_MAX, RESULT_ELEMENTS_MAX, ResultSize};
 
 pub(crate) const ROWS: &[Spec] = &[
@@ -97,10 +97,10 @@ fn restore(call: &Call<'_>, txn: &mut Txn<'_>) -> Answer {
     let options = Options::parse(call.args)?;
     let (key, ttl, payload) = (call.args[1], call.args[2], call.args[3]);
     if !options.replace && txn.view().exists(key)? {
-        return Err(Reply::error("BUSYKEY Target key name already exists.").into());
+        return refusal("BUSYKEY Target key name already exists.");
     }
     let Ok(ttl_ms) = u64::try_from(integer(ttl)?) else {
-        return Err(Reply::error("ERR Invalid TTL value, must be >= 0").into());
+        return refusal("ERR Invalid TTL value, must be >= 0");
     };
     // The old value goes first, so the key counts as new, as in Redis. An error brings it back.
     let replaced = txn.level() >= DATA_TYPES_LEVEL && txn.delete(key)?;

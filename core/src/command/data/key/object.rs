@@ -7,7 +7,7 @@ use crate::command::table::key_flags::KeyFlags;
 use crate::command::{Answer, Call, Failure, Group, Spec};
 use crate::keyspace::{Kind, RecordMeta, View};
 use crate::level::Redis;
-use crate::resp::{Reply, number};
+use crate::resp::{Reply, number, refusal};
 
 pub(crate) const ROWS: &[Spec] = &[container::row("object", OBJECT).docs(
     Group::Generic,
@@ -82,12 +82,11 @@ fn freq(call: &Call<'_>, view: &View<'_>) -> Answer {
     if !view.exists(call.args[2])? {
         return Ok(Reply::Null);
     }
-    Err(Reply::error(
+    refusal(
         "ERR An LFU maxmemory policy is not selected, access frequency not tracked. Please note \
          that when switching between policies at runtime LRU and LFU data will take some time to \
          adjust.",
     )
-    .into())
 }
 
 fn idletime(call: &Call<'_>, view: &View<'_>) -> Answer {

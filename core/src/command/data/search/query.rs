@@ -13,7 +13,7 @@ use crate::command::table::flag_sets::{COSTLY, NOSCRIPT};
 use crate::command::{self, Answer, Call, Failure, Flags, Spec, contained, too_long};
 use crate::keyspace::View;
 use crate::level::DOCUMENTS_LEVEL;
-use crate::resp::{Protocol, Reply};
+use crate::resp::{Protocol, Reply, refusal};
 use crate::search::aggregate::Aggregate;
 use crate::search::catalog::{Catalog, Definition};
 use crate::search::request::SearchRequest;
@@ -152,12 +152,12 @@ impl QueryContext<'_> {
     fn open(&self, call: &Call<'_>, view: &View<'_>) -> Result<Definition, Failure> {
         // An answer from one shard would be silently wrong.
         if view.databases()?.slots.is_shared {
-            return Err(Reply::error(manage::NEEDS_ONE_SHARD).into());
+            return refusal(manage::NEEDS_ONE_SHARD);
         }
         let catalog = Catalog::read(view)?;
         let Some(index) = catalog.find(call.args[1]) else {
             let name = printable(&call.args[1][..call.args[1].len().min(256)]);
-            return Err(Reply::error(format!("{name}: no such index")).into());
+            return refusal(format!("{name}: no such index"));
         };
         self.check_access(&index.schema, false)?;
         Ok(index.clone())
@@ -252,7 +252,7 @@ fn check_access(call: &Call<'_>, view: &View<'_>, context: QueryContext<'_>) -> 
 fn await_deletion(_: &Call<'_>, view: &View<'_>, context: QueryContext<'_>) -> Attempt {
     let is_deleting = Catalog::read(view)?.is_deleting();
     if is_deleting && !Budget::new(context.elapsed, Some(0)).has_time() {
-        return Err(Reply::error("TIMEOUT the documents are still being deleted").into());
+        return refusal("TIMEOUT the documents are still being deleted");
     }
     Ok((!is_deleting).then_some(Reply::Ok))
 }

@@ -7,7 +7,7 @@ use crate::command::table::key_flags::KeyFlags;
 use crate::command::{Call, Failure, Spec};
 use crate::keyspace::Txn;
 use crate::keyspace::types::sorted_set::SortedSet;
-use crate::resp::Reply;
+use crate::resp::{Reply, refusal};
 
 pub(crate) const ROWS: &[Spec] = &Family::SortedSet.rows([
     Spec::write("zadd", -4, |call, txn| add(call, txn, false))
@@ -120,7 +120,7 @@ impl Addition<'_> {
             return Ok(None);
         }
         if new.is_nan() {
-            return Err(Reply::error("ERR resulting score is not a number (NaN)").into());
+            return refusal("ERR resulting score is not a number (NaN)");
         }
         Ok(Some(new))
     }

@@ -15,7 +15,7 @@ use crate::command::{Call, Failure, Spec};
 use crate::keyspace::types::stream::{Id, Stream, Token, increment};
 use crate::keyspace::{Txn, View};
 use crate::level::{FIRST_LEVEL, REDIS_8_LEVEL, Redis};
-use crate::resp::Reply;
+use crate::resp::{Reply, refusal};
 
 pub(crate) const ROWS: &[Spec] = &Family::Stream.rows([
     Spec::write("xadd", -5, xadd)
@@ -331,7 +331,7 @@ pub(crate) fn set_last_id(args: &[&[u8]], txn: &mut Txn<'_>, redis: Redis) -> An
     // Otherwise XADD could use the id of a deleted entry again.
     if set.last_id < stream.history.max_deleted_id && redis >= Redis::V7_4 {
         let text = "ERR The ID specified in XSETID is smaller than current max_deleted_entry_id";
-        return Err(Reply::error(text).into());
+        return refusal(text);
     }
     if set.last_id < stream.last_entry_id()? {
         return Err(too_small("ID", "target stream top item").into());

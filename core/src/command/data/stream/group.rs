@@ -9,7 +9,7 @@ use crate::command::table::key_flags::KeyFlags;
 use crate::command::{Call, Failure, Spec};
 use crate::keyspace::Txn;
 use crate::keyspace::types::stream::{Consumer, Group, NAME_BYTES_MAX, Stream};
-use crate::resp::Reply;
+use crate::resp::{Reply, refusal};
 use crate::result_limit::{ResultSize, limits_removal};
 
 pub(crate) const ROWS: &[Spec] = &Family::Stream.rows([container::row("xgroup", XGROUP).about(
@@ -108,11 +108,10 @@ pub(super) fn checked_name(name: &[u8]) -> Result<&[u8], Reply> {
 fn open<'t>(txn: &'t Txn<'_>, key: &[u8]) -> Result<Stream<'t>, Failure> {
     let stream = Stream::open(&txn.view(), key)?;
     if !stream.exists() {
-        return Err(Reply::error(
+        return refusal(
             "ERR The XGROUP subcommand requires the key to exist. Note that for CREATE you may \
              want to use the MKSTREAM option to create an empty stream automatically.",
-        )
-        .into());
+        );
     }
     Ok(stream)
 }
@@ -137,7 +136,7 @@ fn create(call: &Call<'_>, txn: &mut Txn<'_>) -> Answer {
         id => ids::exact(id)?,
     };
     if stream.group(checked_name(name)?)?.is_some() {
-        return Err(Reply::error("BUSYGROUP Consumer Group name already exists").into());
+        return refusal("BUSYGROUP Consumer Group name already exists");
     }
     stream.put_group(
         name,

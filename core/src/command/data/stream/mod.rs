@@ -25,7 +25,7 @@ use crate::command::{Answer, Failure};
 use crate::keyspace;
 use crate::keyspace::View;
 use crate::keyspace::types::stream::{Group, Id, Stream, StreamEntry};
-use crate::resp::Reply;
+use crate::resp::{Reply, refusal};
 
 impl From<Id> for Reply {
     fn from(id: Id) -> Self {
@@ -70,7 +70,7 @@ fn option_pairs<'a>(args: &[&'a [u8]]) -> impl Iterator<Item = Result<[&'a [u8];
 fn open_existing<'v>(view: &View<'v>, key: &[u8]) -> Result<Stream<'v>, Failure> {
     let stream = Stream::open(view, key)?;
     if !stream.exists() {
-        return Err(Reply::error("ERR no such key").into());
+        return refusal("ERR no such key");
     }
     Ok(stream)
 }

@@ -5,7 +5,7 @@ use crate::command::args::{error, integer, is_word, syntax_error};
 use crate::command::table::flag_sets::COSTLY;
 use crate::command::{Call, Failure, Group, Spec};
 use crate::keyspace::View;
-use crate::resp::Reply;
+use crate::resp::{Reply, refusal};
 
 pub(crate) const ROWS: &[Spec] = &[Spec::read("lcs", -3, lcs)
     .keys(1, 2, 1)
@@ -62,10 +62,9 @@ fn lcs(call: &Call<'_>, view: &View<'_>) -> Result<Reply, Failure> {
     let a = view.get_string(call.args[1])?.unwrap_or_default();
     let b = view.get_string(call.args[2])?.unwrap_or_default();
     let Some(table) = Table::new(&a, &b) else {
-        return Err(Reply::error(
+        return refusal(
             "ERR Insufficient memory, transient memory for LCS exceeds proto-max-bulk-len",
-        )
-        .into());
+        );
     };
     let length = Reply::Int(table.length.into());
     if options.length_only {

@@ -8,7 +8,7 @@ use crate::command::table::flag_sets::{FAST, GROWS};
 use crate::command::table::key_flags::KeyFlags;
 use crate::command::{Answer, Call, Group, Spec, args};
 use crate::keyspace::{Txn, View};
-use crate::resp::Reply;
+use crate::resp::{Reply, refusal};
 
 pub(crate) const ROWS: &[Spec] = &Group::String.rows([
     Spec::write("append", 3, append)
@@ -62,9 +62,7 @@ fn strlen(call: &Call<'_>, view: &View<'_>) -> Answer {
 fn write_at(txn: &mut Txn<'_>, key: &[u8], at: u64, bytes: &[u8], event: &'static str) -> Answer {
     let end = at.saturating_add(bytes.len() as u64);
     if end > args::STRING_BYTES_MAX.min(txn.limits().value_bytes_max) {
-        return Err(
-            Reply::error("ERR string exceeds maximum allowed size (proto-max-bulk-len)").into(),
-        );
+        return refusal("ERR string exceeds maximum allowed size (proto-max-bulk-len)");
     }
     let length = txn.patch_string(key, &[(at as usize, bytes)])?;
     txn.tell(event, key);

@@ -20,7 +20,7 @@ use crate::command::{Call, Failure, Flags, Spec};
 use crate::keyspace;
 use crate::keyspace::Txn;
 use crate::level::OPERATIONS_LEVEL;
-use crate::resp::Reply;
+use crate::resp::{Reply, refusal};
 
 /// The limit on one user, and on one request. Parsing rules takes quadratic time.
 const USER_BYTES_MAX: usize = 64 << 10;
@@ -191,10 +191,9 @@ fn set_user(call: &Call<'_>, txn: &mut Txn<'_>) -> Result<Reply, Failure> {
     );
     if changed.len() as u64 > limit {
         txn.exceeded_limit.set(Some(limit));
-        return Err(Reply::error(format!(
+        return refusal(format!(
             "ERR all users together are longer than {limit} bytes"
-        ))
-        .into());
+        ));
     }
     txn.set_system(USERS_KEY, Some(&changed));
     Ok(Reply::Ok)

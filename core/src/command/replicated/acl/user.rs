@@ -10,7 +10,7 @@ use crate::command;
 use crate::command::Spec;
 use crate::command::data::sort;
 use crate::level::Redis;
-use crate::resp::Reply;
+use crate::resp::{Reply, refusal};
 
 /// The user of a connection that has named no other.
 pub const DEFAULT_USER: &[u8] = b"default";
@@ -172,9 +172,9 @@ impl User {
         let allows =
             |selector: &Selector| selector.reads_all_keys() && selector.check(spec, args).is_ok();
         match sort::pattern_option(spec, args) {
-            Some(option) if !self.all_selectors().any(allows) => Err(Reply::error(format!(
+            Some(option) if !self.all_selectors().any(allows) => refusal(format!(
                 "ERR {option} option of SORT denied due to insufficient ACL permissions."
-            ))),
+            )),
             _ => Ok(()),
         }
     }

@@ -12,7 +12,7 @@ use crate::command::{Action, Answer, Call, Flags, Spec};
 use crate::keyspace::libraries::library_codes;
 use crate::keyspace::{Txn, View};
 use crate::rdb::libraries::encode_libraries;
-use crate::resp::{Reply, glob};
+use crate::resp::{Reply, glob, refusal};
 
 const BY_FUNCTIONS: &str = "O(N) with N functions";
 const BY_CODE: &str = "O(N) with N bytes of code";
@@ -124,7 +124,7 @@ pub(super) fn parse_restore<'a>(args: &[&'a [u8]]) -> Result<Request<'a>, Reply>
 fn delete(call: &Call<'_>, txn: &mut Txn<'_>) -> Answer {
     match parse_name(call.args[2]) {
         Ok(name) if Catalog::new(txn, &mut |_, _| {}).remove_library(name)? => Ok(Reply::Ok),
-        _ => Err(Reply::error("ERR Library not found").into()),
+        _ => refusal("ERR Library not found"),
     }
 }
 
@@ -133,7 +133,7 @@ fn flush(call: &Call<'_>, txn: &mut Txn<'_>) -> Answer {
         return Err(wrong_subcommand("FUNCTION", call.args[1]).into());
     }
     if !is_flush_mode(&call.args[2..]) {
-        return Err(Reply::error("ERR FUNCTION FLUSH only supports SYNC|ASYNC option").into());
+        return refusal("ERR FUNCTION FLUSH only supports SYNC|ASYNC option");
     }
     Catalog::new(txn, &mut |_, _| {}).remove_libraries()?;
     Ok(Reply::Ok)
@@ -155,7 +155,7 @@ fn list(call: &Call<'_>, view: &View<'_>) -> Answer {
                     .ok_or(Reply::error("ERR library name argument was not given"))?,
             );
         } else {
-            return Err(Reply::error(format!("ERR Unknown argument {}", printable(option))).into());
+            return refusal(format!("ERR Unknown argument {}", printable(option)));
         }
     }
     let mut listed = Vec::new();

@@ -12,7 +12,7 @@ use super::{Catalog, damaged};
 use crate::command::Failure;
 use crate::keyspace::libraries::CODE;
 use crate::keyspace::{View, What};
-use crate::resp::Reply;
+use crate::resp::refusal;
 
 /// Begins the name of the system value that describes a library.
 pub const LIBRARY_PREFIX: &str = "lua:l:";
@@ -185,9 +185,7 @@ impl Catalog<'_, '_> {
         let functions = library.encode();
         for function in &library.functions {
             if function_owner(&self.txn.view(), &function.name)?.is_some() {
-                return Err(
-                    Reply::error(format!("ERR Function {} already exists", function.name)).into(),
-                );
+                return refusal(format!("ERR Function {} already exists", function.name));
             }
             self.set(&owner_key(&function.name), Some(&owner));
         }

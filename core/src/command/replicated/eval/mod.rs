@@ -23,7 +23,7 @@ use crate::command::table::flag_sets::{COSTLY, NOSCRIPT};
 use crate::command::{Action, Call, Effect, Failure, Flags, Spec};
 use crate::keyspace::{Txn, View};
 pub use crate::rdb::libraries::decode_libraries;
-use crate::resp::Reply;
+use crate::resp::{Reply, refusal};
 
 const EVAL: &str = "script numkeys [key [key ...]] [arg [arg ...]]";
 const EVALSHA: &str = "sha1 numkeys [key [key ...]] [arg [arg ...]]";
@@ -143,7 +143,7 @@ const fn kill(name: &'static str, action: ActionFn) -> Spec {
 
 /// The reply when a row's function is called directly, without an interpreter.
 fn needs_interpreter() -> Result<Reply, Failure> {
-    Err(Reply::error("ERR scripts need a running node").into())
+    refusal("ERR scripts need a running node")
 }
 
 /// Whether the request, or the one inside ONCE, has a row with [`Flags::INTERPRETED`].
@@ -292,7 +292,7 @@ fn exists(call: &Call<'_>, view: &View<'_>) -> Result<Reply, Failure> {
 
 fn flush(call: &Call<'_>, txn: &mut Txn<'_>) -> Result<Reply, Failure> {
     if !is_flush_mode(&call.args[2..]) {
-        return Err(Reply::error("ERR SCRIPT FLUSH only support SYNC|ASYNC option").into());
+        return refusal("ERR SCRIPT FLUSH only support SYNC|ASYNC option");
     }
     cache::flush(txn)?;
     Ok(Reply::Ok)

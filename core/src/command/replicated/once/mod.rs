@@ -23,7 +23,7 @@ use crate::command::table::flag_sets::GROWS;
 use crate::command::{Answer, Call, Failure, Flags, Group, Kind, Role, Spec};
 use crate::keyspace::{self, SlotUse, Txn, View};
 use crate::level::{FIRST_LEVEL, HISTORY_LEVEL, SHARDS_LEVEL};
-use crate::resp::{OutputBuffer, Protocol, Reply, ReplyDecoder};
+use crate::resp::{OutputBuffer, Protocol, Reply, ReplyDecoder, refusal};
 use crate::{command, resp};
 
 pub(crate) const ROWS: &[Spec] = &Group::Transactions.rows([
@@ -196,7 +196,7 @@ fn issue(tag: &str, life_s: u64, seed: u64, txn: &mut Txn<'_>) -> Answer {
         // The first candidates may all have been renewed.
         remove_expired(txn, TOKENS_MAX)?;
         if txn.view().systems_at_most(&tokens, TOKENS_MAX)?.len() == TOKENS_MAX {
-            return Err(Reply::error(format!("ERR there are {TOKENS_MAX} tokens already")).into());
+            return refusal(format!("ERR there are {TOKENS_MAX} tokens already"));
         }
     }
     let token = Token {
@@ -400,10 +400,9 @@ fn once(call: &Call<'_>, txn: &mut Txn<'_>) -> Answer {
     };
     let reply = command::run_write(spec, &inner, txn).map_err(Failure::Engine)?;
     if reply.bytes() > REPLY_BYTES_MAX {
-        return Err(Reply::error(format!(
+        return refusal(format!(
             "ERR a reply of more than {REPLY_BYTES_MAX} bytes cannot be kept"
-        ))
-        .into());
+        ));
     }
     let is_final = !command::data::blocking::keeps_waiting(spec, inner.args, &reply);
     attempt.finish(is_final.then_some(&reply), txn);

@@ -7,7 +7,7 @@ use crate::command::Failure;
 use crate::command::slots::try_again;
 use crate::keyspace::encoding::SLOTS;
 use crate::keyspace::{Ownership, SlotRange, SlotUse, Txn, View, slot};
-use crate::resp::Reply;
+use crate::resp::{Reply, refusal};
 use crate::storage::Flow;
 
 /// Every slot has a tag of at most this many hex digits.
@@ -45,10 +45,10 @@ pub(super) fn untagged(name: &str) -> &str {
 pub(crate) fn slot_of(token: &[u8]) -> Result<u16, Reply> {
     match token {
         [b'{', ..] => Ok(slot(token)),
-        _ => Err(Reply::error(
+        _ => refusal(
             "UNKNOWN the token was issued before the cluster had shards: this attempt was not \
              executed; an earlier one may have been",
-        )),
+        ),
     }
 }
 

@@ -14,13 +14,13 @@ use kvd_core::command::session::shard::{MoveRequest, PAUSED};
 use kvd_core::keyspace::SlotRange;
 use kvd_core::keyspace::transfer::Size;
 use kvd_core::lock::Locked as _;
-use kvd_core::resp::Reply;
+use kvd_core::resp::{Reply, refusal};
 use kvd_core::shards::{Copier, MoveId, Shard, Step, libraries_digest, survey};
 use tokio::time::{Instant, timeout};
 
 use self::target::check_room;
 use super::link::RATE_MIN;
-use super::{Outcome, ShardNode, reason, refusal};
+use super::{Outcome, ShardNode, reason};
 use crate::node::core::Core;
 use crate::routing::Routing;
 
@@ -204,8 +204,8 @@ impl Mover {
         counters.moved_keys.fetch_add(size.keys, Relaxed);
         counters.moved_bytes.fetch_add(size.bytes, Relaxed);
         tracing::debug!(slots = %range, to = target.name, keys = size.keys, "slots moved");
-        let served_at = settled.or_else(|error| {
-            refusal(format!(
+        let served_at = settled.map_err(|error| {
+            Reply::error(format!(
                 "TIMEOUT the slots {range} have moved, and are served once the target has been notified: {}",
                 reason(&error)
             ))

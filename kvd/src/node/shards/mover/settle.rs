@@ -5,12 +5,13 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use kvd_core::keyspace::Phase;
+use kvd_core::resp::refusal;
 use kvd_core::shards::{Handover, MoveId, Shard, ShardId, ShardState, Step};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::Mover;
 use crate::node::shards::link::Depth;
-use crate::node::shards::{Outcome, reason, refusal};
+use crate::node::shards::{Outcome, reason};
 
 /// How often the leader looks for a move that nobody leads.
 const SETTLE_INTERVAL: Duration = Duration::from_millis(50);

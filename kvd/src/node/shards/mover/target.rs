@@ -1,13 +1,13 @@
 //! Checks that another shard can take slots. Its steps check again; this refuses before any change.
 
 use kvd_core::command::session::shard::MoveRequest;
-use kvd_core::resp::Reply;
+use kvd_core::resp::{Reply, refusal};
 use kvd_core::shards::Shard;
 use tokio::time::Instant;
 
 use super::Mover;
+use crate::node::shards::Outcome;
 use crate::node::shards::link::{Capacity, Depth};
-use crate::node::shards::{Outcome, refusal};
 
 /// A move would shorten TTLs by the distance between the shards' times.
 const CLOCK_DISTANCE_MS_MAX: u64 = 1000;
@@ -62,7 +62,7 @@ impl Mover {
         }
         self.shard
             .check_capacity(&capacity)
-            .or_else(|cause| refusal(format!("ERR cannot move slots to {name}: {cause}")))?;
+            .map_err(|cause| Reply::error(format!("ERR cannot move slots to {name}: {cause}")))?;
         let own = self.shard.capacity(earliest_ms).await?;
         if capacity.is_importing {
             return refusal(format!("ERR an import is in progress on {name}"));

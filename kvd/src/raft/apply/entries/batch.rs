@@ -8,7 +8,7 @@ use kvd_core::command::replicated::eval::is_interpreted;
 use kvd_core::command::{self, Call, Flags, REPLY_BYTES_MAX, Spec, slots};
 use kvd_core::keyspace::{Failure, Step, Txn};
 use kvd_core::level::DOCUMENTS_LEVEL;
-use kvd_core::resp::Reply;
+use kvd_core::resp::{Reply, refusal};
 use kvd_core::shards::{self, wire::Wire as _};
 use kvd_core::storage;
 
@@ -252,7 +252,7 @@ pub(crate) fn resets_time(group: &Group) -> bool {
 /// The row of a command that may be in the log.
 pub(crate) fn logged_row(args: &[&[u8]]) -> Result<&'static Spec, Reply> {
     if args.is_empty() {
-        return Err(Reply::error("ERR empty command"));
+        return refusal("ERR empty command");
     }
     let spec = command::lookup(args)?;
     spec.logged_row()
