@@ -1,7 +1,8 @@
 //! The Redis-protocol server: accepts clients and serves each in its own task.
 //!
 //! A connection parses pipelined requests, batches them into one proposal or one read barrier, and
-//! replies in request order. `shared` shows the parts that it uses. They see the node only as a `Host`.
+//! replies in request order. `shared` shows the parts that it uses.
+//! They see the node only as a `Host`.
 
 mod backups;
 mod blocked;

@@ -4,6 +4,7 @@ use futures_util::FutureExt as _;
 use kvd_core::command::slots::{is_misplaced, try_again};
 use kvd_core::resp::Reply;
 
+use super::host::internal;
 use crate::node::{Node, Written};
 use crate::outcome;
 use crate::push::ScriptReads;
@@ -84,7 +85,7 @@ impl Proposed {
             BatchOutcome::Aborted => return skipped(BatchError::Aborted),
             BatchOutcome::Misplaced => return skipped(BatchError::Misplaced),
             // The host should have proposed it again.
-            BatchOutcome::Deferred => return skipped(Reply::error("ERR internal error").into()),
+            BatchOutcome::Deferred => return skipped(internal().into()),
         };
         // A surplus reply says what the scripts have read; see `raft::apply::scripts::prepared`.
         let script_reads = ScriptReads::from_surplus(replies.get(commands));
@@ -94,6 +95,14 @@ impl Proposed {
             extent,
             replies,
             script_reads,
+        }
+    }
+
+    /// The reply to a batch of one command.
+    pub(super) fn into_single(self) -> Result<Reply, BatchError> {
+        match self {
+            Proposed::Executed { mut replies, .. } => Ok(replies.pop().unwrap_or_else(internal)),
+            Proposed::Skipped { reason, .. } | Proposed::Failed(reason) => Err(reason),
         }
     }
 

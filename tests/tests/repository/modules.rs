@@ -162,6 +162,19 @@ fn the_parts_of_a_node_are_handed_neither_the_node_nor_all_parts() {
 }
 
 #[test]
+fn the_parts_of_a_server_are_not_handed_all_parts() {
+    let folder = repository().join("kvd/src/server");
+    let assemblers = ["connection", "handlers", "info", "listener", "shared"];
+    for child in children(&code_of(&folder)) {
+        let code = code_below(&folder.join(child));
+        let knows_all = code.contains("shared::Shared") || code.contains("struct Shared ");
+        assert_eq!(knows_all, assemblers.contains(&child), "{child}");
+        assert_eq!(code.contains("impl Shared {"), child == "shared");
+        assert_eq!(code.contains("impl Session {"), child == "session");
+    }
+}
+
+#[test]
 fn the_core_of_a_node_and_what_lies_below_it_import_nothing_higher() {
     let folder = repository().join("kvd/src/node");
     let layers = [

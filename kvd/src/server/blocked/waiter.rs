@@ -7,7 +7,7 @@ use kvd_core::resp::Reply;
 use tokio::sync::watch;
 
 use crate::raft::entry::{Group, GroupBuilder, Rule};
-use crate::server::host::{Host, internal};
+use crate::server::host::Host;
 use crate::server::proposed::{BatchError, Proposed};
 
 /// Checks a waiter's permissions against the node's current users.
@@ -57,12 +57,9 @@ impl From<BatchError> for Served {
 /// For a batch of one command.
 impl From<Proposed> for Served {
     fn from(proposed: Proposed) -> Self {
-        match proposed {
-            Proposed::Executed {
-                index, mut replies, ..
-            } => Served::Reply(replies.pop().unwrap_or_else(internal), Some(index)),
-            Proposed::Skipped { reason, .. } | Proposed::Failed(reason) => reason.into(),
-        }
+        let index = proposed.index();
+        let reply = proposed.into_single();
+        reply.map_or_else(Served::from, |reply| Served::Reply(reply, index))
     }
 }
 

@@ -99,8 +99,7 @@ impl Connection {
             }
             hold.back_off().await;
         };
-        self.shared.stats.count_if(
-            &self.session,
+        self.count(
             std::slice::from_ref(&request),
             |_| reply.is_error(),
             started,

@@ -1,4 +1,5 @@
 //! Executes cheap reads on the I/O thread, and encodes their replies straight into the output.
+//! A read whose reply turns out long starts again on a worker.
 
 use kvd_core::command::session::effect::ReplyMode;
 use kvd_core::command::{Call, Flags, REPLY_BYTES_MAX, Role};
@@ -207,10 +208,7 @@ impl Connection {
         reply: &Reply,
         started: Instant,
     ) -> Answered {
-        let replies = vec![reply.clone(); requests.len()];
-        self.shared
-            .stats
-            .count(&self.session, requests, &replies, started);
+        self.count(requests, |_| true, started);
         for answer in order {
             self.put(answer.as_ref().unwrap_or(reply));
         }
@@ -223,9 +221,7 @@ impl Connection {
     /// Records the statistics of inline reads.
     fn note(&self, requests: &[Request], ran: &Ran, started: Instant) -> Answered {
         let done = &requests[..ran.requests];
-        self.shared
-            .stats
-            .count_if(&self.session, done, |n| ran.failed >> n & 1 == 1, started);
+        self.count(done, |n| ran.failed >> n & 1 == 1, started);
         let metrics = &self.shared.stats.metrics;
         metrics.looked_up(ran.lookups);
         for prefix in &ran.errors {

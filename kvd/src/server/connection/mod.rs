@@ -36,6 +36,7 @@ use kvd_core::command::session::effect::ReplyMode;
 use kvd_core::resp::{self, Reply, RequestParser};
 use tokio::runtime::Handle;
 use tokio::sync::broadcast;
+use tokio::time::Instant;
 
 use self::affinity::Affinity;
 pub(super) use self::affinity::LastClient;
@@ -44,6 +45,7 @@ use self::slots::Placer;
 use self::socket::{Disconnected, Socket};
 use super::clients::ClientEntry;
 use super::lobby::EarlyInput;
+use super::request::Request;
 use super::session::Session;
 use super::shared::Shared;
 use crate::env::{self, BoxFuture, Stream};
@@ -252,6 +254,12 @@ impl Connection {
         let done = self.socket.while_served(clients, work, grace).await;
         self.session.closing |= done.is_none();
         done
+    }
+
+    /// Records requests that executed together.
+    fn count(&self, requests: &[Request], failed: impl Fn(usize) -> bool, started: Instant) {
+        let stats = &self.shared.stats;
+        stats.count(&self.session, requests, failed, started);
     }
 
     fn placer(&self) -> Placer<'_> {

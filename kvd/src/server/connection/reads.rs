@@ -45,9 +45,7 @@ impl Connection {
                 .map_err(BatchError::into_reply)
                 .unwrap_or_else(|error| left.iter().map(|_| error.clone().into()).collect());
             let has_failed = |n: usize| replies[n].is_error();
-            self.shared
-                .stats
-                .count_if(&self.session, &left[..replies.len()], has_failed, started);
+            self.count(&left[..replies.len()], has_failed, started);
             left.drain(..replies.len());
             for reply in replies {
                 // Known replies that precede this read.

@@ -17,6 +17,7 @@ use crate::server::host::internal;
 use crate::server::proposed::BatchError;
 use crate::server::request::Request;
 use crate::server::session::Watched;
+use crate::server::stats::failures;
 
 impl Connection {
     pub(super) async fn exec(&mut self) -> Reply {
@@ -129,9 +130,7 @@ impl Connection {
             hold.back_off().await;
             self.placer().place_together(&requests, &mut hold).await?;
         };
-        self.shared
-            .stats
-            .count(&self.session, &requests, &replies, started);
+        self.count(&requests, failures(&replies), started);
         for prefix in replies.iter().filter_map(Reply::error_prefix) {
             self.shared.stats.metrics.error(prefix);
         }

@@ -11,6 +11,7 @@ use super::socket::Disconnected;
 use crate::server::host::internal;
 use crate::server::proposed::{BatchError, Extent};
 use crate::server::session::Watched;
+use crate::server::stats::failures;
 use crate::server::writes::Division;
 
 impl Connection {
@@ -27,9 +28,7 @@ impl Connection {
             break match proposed.await {
                 Ok((Extent::Part, replies)) => {
                     let (done, protocol) = (&requests[..replies.len()], self.session.protocol);
-                    self.shared
-                        .stats
-                        .count(&self.session, done, &replies, started);
+                    self.count(done, failures(&replies), started);
                     let mut replies = replies.into_iter();
                     resolve(requests, &mut batch.order, |request| {
                         Some(request.shaped(replies.next()?, protocol))
@@ -70,9 +69,7 @@ impl Connection {
             ))
             .await;
         }
-        self.shared
-            .stats
-            .count(&self.session, requests, &replies, started);
+        self.count(requests, failures(&replies), started);
         let protocol = self.session.protocol;
         let mut replies = requests.iter().zip(replies);
         for known in batch.order {

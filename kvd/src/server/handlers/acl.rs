@@ -12,7 +12,7 @@ use crate::env::{self, Env};
 use crate::raft::entry::{GroupBuilder, Rule};
 use crate::server::host::{Condition, Host, internal};
 use crate::server::logins::Logins;
-use crate::server::proposed::Proposed;
+use crate::server::proposed::BatchError;
 use crate::server::session::Session;
 use crate::server::settings::LiveSettings;
 
@@ -102,10 +102,9 @@ async fn change_users(
     session.entry.login.spared.store(true, SeqCst);
     let proposed = host.propose(batch).await;
     let index = proposed.index();
-    let reply = match proposed {
-        Proposed::Executed { mut replies, .. } => replies.pop().unwrap_or_else(internal),
-        Proposed::Skipped { reason, .. } | Proposed::Failed(reason) => reason.into_reply(),
-    };
+    let reply = proposed
+        .into_single()
+        .unwrap_or_else(BatchError::into_reply);
     if let Some(index) = index
         && !reply.is_error()
     {

@@ -25,7 +25,7 @@ use super::stats::Monitor;
 use crate::access::Login;
 use crate::config::Values;
 
-/// A client's state. It reaches neither the socket nor the rest of the server.
+/// A client's state without its socket.
 pub(crate) struct Session {
     /// A copy of the settings, refreshed whenever input arrives.
     pub(crate) settings: Arc<Values>,

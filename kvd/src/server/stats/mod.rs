@@ -35,18 +35,6 @@ impl Stats {
         &self,
         session: &Session,
         requests: &[Request],
-        replies: &[Reply],
-        started: Instant,
-    ) {
-        let failed = |n: usize| replies.get(n).is_some_and(Reply::is_error);
-        self.count_if(session, requests, failed, started);
-    }
-
-    /// Like [`Self::count`]; `failed` reports by index which requests failed.
-    pub(crate) fn count_if(
-        &self,
-        session: &Session,
-        requests: &[Request],
         failed: impl Fn(usize) -> bool,
         started: Instant,
     ) {
@@ -118,6 +106,11 @@ impl Stats {
             host: self.host.clone(),
         }
     }
+}
+
+/// Tells by its index whether a request has failed.
+pub(super) fn failures(replies: &[Reply]) -> impl Fn(usize) -> bool {
+    |n| replies.get(n).is_some_and(Reply::is_error)
 }
 
 /// A MONITOR client's subscription.
