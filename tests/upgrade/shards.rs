@@ -97,7 +97,7 @@ fn drain(second: &Shard, end: u16) {
 }
 
 #[test]
-fn two_shards_upgrade_in_turn_while_slots_move() {
+fn two_shards_upgrade_one_by_one_while_slots_move() {
     let _alone = alone();
     let temp = tempfile::tempdir().unwrap();
     let shards = ["shard0", "shard1"].map(|name| start(temp.path(), name));

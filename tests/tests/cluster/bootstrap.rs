@@ -57,7 +57,7 @@ fn a_flag_bootstraps_without_the_other_initial_members() {
 }
 
 #[test]
-fn a_second_cluster_is_fenced_by_the_first_and_keeps_its_writes() {
+fn a_second_cluster_is_quarantined_by_the_first_and_keeps_its_writes() {
     let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
     let mut nodes = cluster(temp.path(), &["redb", "redb", "redb"]);

@@ -100,7 +100,7 @@ fn a_wiped_member_serves_nothing_until_it_rejoins() {
 }
 
 #[test]
-fn a_fenced_node_is_not_wiped_by_joining_another_cluster() {
+fn a_quarantined_node_is_not_wiped_by_joining_another_cluster() {
     let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
     let mut nodes = cluster(temp.path(), &["redb", "redb", "redb"]);

@@ -65,7 +65,7 @@ fn the_first_write_after_a_start_needs_no_feature_level_10() {
 }
 
 #[test]
-fn transactions_of_many_clients_take_turns_and_each_runs_once() {
+fn transactions_of_many_clients_all_advance_and_each_runs_once() {
     const CLIENTS: u64 = 9;
     const ROUNDS: u64 = 2;
     let (_shared, temp) = (shared(), tempfile::tempdir().unwrap());
