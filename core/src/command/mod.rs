@@ -12,8 +12,7 @@
 //! `testdata/commands/<group>/<name>.txt`.
 
 use std::cell::Cell;
-use std::panic;
-use std::panic::AssertUnwindSafe;
+use std::panic::{self, AssertUnwindSafe};
 use std::time::Duration;
 
 use crate::keyspace::{Db, Limits, Txn, View, What};

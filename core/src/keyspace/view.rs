@@ -17,8 +17,7 @@ use super::source::Source;
 use super::types::string::{append_to, visit_chunks};
 use super::{Databases, Db, Failure, KEY_BYTES_MAX, corruption, encoding, record};
 use crate::level::{FEATURE_LEVEL, Redis};
-use crate::storage;
-use crate::storage::{Flow, Read, between, continue_if};
+use crate::storage::{self, Flow, Read, between, continue_if};
 
 /// The lower bound of [`View::modified`] for absent keys, above any log index.
 pub(super) const ABSENT: u64 = 1 << 63;

@@ -4,8 +4,7 @@
 //! LZF-compressed.
 
 use std::cell::{Cell, OnceCell};
-use std::io;
-use std::io::Read;
+use std::io::{self, Read};
 use std::rc::Rc;
 
 use super::template::Templates;

@@ -5,10 +5,11 @@
 
 use super::doubts::Doubts;
 use super::map::{joined, overlap};
-use super::show_ranges;
 use super::state::{Lineage, Local};
 use super::stock::age_at_handover;
-use super::{Definitions, Holdings, Map, Outcome, Run, Shard, ShardId, ShardState, Stock};
+use super::{
+    Definitions, Holdings, Map, Outcome, Run, Shard, ShardId, ShardState, Stock, show_ranges,
+};
 use crate::keyspace::{Phase, SlotRange, SlotState, Txn};
 use crate::level::HISTORY_LEVEL;
 use crate::resp::refusal;

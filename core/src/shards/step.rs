@@ -1,7 +1,9 @@
 //! The logged steps that change a shard's state.
 
-use super::{Admission, Chunk, Definitions, Holdings, Map, Member, Outcome, Resumption, Shard};
-use super::{ShardId, ShardState, evidence, membership, replacement};
+use super::{
+    Admission, Chunk, Definitions, Holdings, Map, Member, Outcome, Resumption, Shard, ShardId,
+    ShardState, evidence, membership, replacement,
+};
 use crate::command::Failure;
 use crate::keyspace::{SlotRange, Txn};
 use crate::resp::Reply;

@@ -13,8 +13,7 @@ use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Mutex, Weak};
 
-use kvd_core::command;
-use kvd_core::command::Spec;
+use kvd_core::command::{self, Spec};
 use kvd_core::keyspace::Lookups;
 use kvd_core::lock::Locked as _;
 use tokio::time::{Duration, Instant};

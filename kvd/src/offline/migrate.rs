@@ -13,10 +13,8 @@ use sha2::{Digest, Sha256};
 use super::{Error, StoppedNode, fits, read_log, verify};
 use crate::data_dir::{DataDir, DataDirError};
 use crate::node::OpenEngine;
-use crate::progress;
-use crate::progress::Bars;
-use crate::raft::log;
-use crate::raft::log::Scan;
+use crate::progress::{self, Bars};
+use crate::raft::log::{self, Scan};
 
 /// The result of migrating a node to another engine.
 #[derive(Debug, Clone, PartialEq, Eq)]

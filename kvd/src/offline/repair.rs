@@ -1,7 +1,6 @@
 //! Repairing a damaged log.
 
-use std::fs;
-use std::fs::OpenOptions;
+use std::fs::{self, OpenOptions};
 use std::path::{Path, PathBuf};
 
 use super::{Error, StoppedNode, log_identity, scan_log};

@@ -1,7 +1,6 @@
 //! `redis.call`: which commands a script may run, and how they execute.
 
-use kvd_core::command;
-use kvd_core::command::{Action, Call, Effect, Failure, Flags, Kind, Spec, slots};
+use kvd_core::command::{self, Action, Call, Effect, Failure, Flags, Kind, Spec, slots};
 use kvd_core::keyspace::Verdict;
 use kvd_core::level::Redis;
 use kvd_core::resp::{Protocol, Reply, refusal};

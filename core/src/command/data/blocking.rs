@@ -14,10 +14,9 @@ use crate::command::args::{count, owned, timeout_seconds};
 use crate::command::data::wait_queue::{Interest, Queue};
 use crate::command::replicated::once;
 use crate::command::{Call, Failure, REPLY_BYTES_MAX, Spec, run_read, unwrapped};
-use crate::keyspace;
 use crate::keyspace::collection::Tree;
 use crate::keyspace::types::stream::Stream;
-use crate::keyspace::{Db, Kind, View};
+use crate::keyspace::{self, Db, Kind, View};
 use crate::level::Redis;
 use crate::resp::{Reply, refusal};
 

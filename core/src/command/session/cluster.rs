@@ -8,8 +8,7 @@ use crate::command::session::shard;
 use crate::command::table::container;
 use crate::command::table::flag_sets::{ADMIN, ALWAYS, COSTLY};
 use crate::command::{Action, Call, Failure, Flags, Group, Spec};
-use crate::keyspace;
-use crate::keyspace::View;
+use crate::keyspace::{self, View};
 use crate::resp::Reply;
 
 pub(crate) const ROWS: &[Spec] = &[container::row("cluster", CLUSTER)

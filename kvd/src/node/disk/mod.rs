@@ -18,8 +18,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, Weak};
 use std::time::Duration;
 
-use kvd_core::command;
-use kvd_core::command::Flags;
+use kvd_core::command::{self, Flags};
 use kvd_core::lock::Locked as _;
 use kvd_core::storage::{Call, Caps, Store};
 use kvd_plugin_api::space;

@@ -9,8 +9,7 @@ use openraft::ChangeMembers;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::{CHANGE_TIMEOUT, ChangeError, JOIN_INTENTS, Membership};
-use crate::env;
-use crate::env::Watched as _;
+use crate::env::{self, Watched as _};
 use crate::node::core::Leadership;
 use crate::node::types::{JoinRequest, Reading};
 use crate::raft::apply::entries::executor::META_DELETE;

@@ -6,8 +6,10 @@ use kvd_core::command::session::shard::Replacement;
 use kvd_core::keyspace::SlotRange;
 use kvd_core::level::{EMPTY_REPLACEMENT_LEVEL, HISTORY_LEVEL};
 use kvd_core::resp::{Reply, refusal};
-use kvd_core::shards::{Conflict, Definitions, Holdings, Map, Plan, Shard, ShardId, Step, Stock};
-use kvd_core::shards::{ShardState, Succession, is_importing, joined, show_ranges};
+use kvd_core::shards::{
+    Conflict, Definitions, Holdings, Map, Plan, Shard, ShardId, ShardState, Step, Stock,
+    Succession, is_importing, joined, show_ranges,
+};
 
 use super::link::{Depth, Question};
 use super::survey::{Others, Survey, as_running};

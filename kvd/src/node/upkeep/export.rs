@@ -3,8 +3,7 @@
 //! The file is spooled to disk first. Streaming it would let a slow client hold a view of the
 //! engine, which pins dead space and delays compaction and snapshot installs.
 
-use std::io;
-use std::io::Write;
+use std::io::{self, Write};
 use std::sync::{Arc, Weak};
 
 use kvd_core::command::session::sync::SHARDED;

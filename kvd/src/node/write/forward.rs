@@ -14,8 +14,7 @@ use tokio::sync::{OwnedSemaphorePermit, oneshot};
 use tokio::time::{Instant, sleep_until};
 
 use super::{Job, Outcome};
-use crate::env;
-use crate::env::{BoxFuture, Watched as _};
+use crate::env::{self, BoxFuture, Watched as _};
 use crate::node::core::{AskError, Leadership};
 use crate::node::messages::{Request, Response};
 use crate::node::types::Written;

@@ -14,8 +14,7 @@ use kvd_core::level::{FEATURE_LEVEL, FIRST_LEVEL, HISTORY_LEVEL};
 use kvd_core::storage::Mark;
 
 use super::entries::history::HistoryHash;
-use crate::raft::codec;
-use crate::raft::codec::{Malformed, Reader};
+use crate::raft::codec::{self, Malformed, Reader};
 use crate::raft::types::{LogId, NodeId, StoredMembership, log_id};
 
 /// The format with a history hash.

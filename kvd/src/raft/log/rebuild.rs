@@ -1,9 +1,8 @@
 //! Rewrites the log of a stopped node.
 
-use std::fs;
-use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::mpsc;
+use std::{fs, io};
 
 use rustix::fs::{CWD, RenameFlags, renameat_with};
 

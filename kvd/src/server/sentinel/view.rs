@@ -153,7 +153,7 @@ impl Instance {
     }
 
     pub(super) fn addr(&self) -> String {
-        crate::config::address::join(&*self.host, self.port)
+        crate::config::address::join(&self.host, self.port)
     }
 
     /// The address as events have it.

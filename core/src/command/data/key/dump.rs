@@ -8,8 +8,7 @@ use crate::command::{Answer, Call, Failure, Flags, Group, Spec};
 use crate::keyspace::collection::Edit;
 use crate::keyspace::{Expire, Txn, View};
 use crate::level::{DATA_TYPES_LEVEL, DOCUMENTS_LEVEL};
-use crate::rdb;
-use crate::rdb::{Bounds, Encoding, Input};
+use crate::rdb::{self, Bounds, Encoding, Input};
 use crate::resp::{Reply, refusal};
 use crate::result_limit::{RESULT_BYTES_MAX, RESULT_ELEMENTS_MAX, ResultSize};
 

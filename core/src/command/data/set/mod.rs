@@ -11,8 +11,7 @@ use std::ops::Range;
 
 use bytes::Bytes;
 
-use crate::command::args::scan;
-use crate::command::args::scan::ScanOptions;
+use crate::command::args::scan::{self, ScanOptions};
 use crate::command::reply::bounded_array::BoundedArray;
 use crate::command::reply::range_reply::{
     Heading, Listing, RangeReply, Written, range_read, streamed_read,

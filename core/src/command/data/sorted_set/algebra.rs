@@ -5,8 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 
-use super::output;
-use super::output::NewSet;
+use super::output::{self, NewSet};
 use crate::command::args::{command_name, double_or, error, integer, is_word, syntax_error, take};
 use crate::command::data::set::algebra as sets;
 use crate::command::data::set::algebra::Sources;

@@ -3,10 +3,9 @@
 use crate::command::reply::bounded_array::BoundedArray;
 use crate::command::reply::range_reply::{RangeReply, Written};
 use crate::command::{Call, Failure};
-use crate::keyspace;
 use crate::keyspace::collection::{Collection, Edit};
 use crate::keyspace::types::sorted_set::{Scored, SortedSet};
-use crate::keyspace::{Kind, Txn, View};
+use crate::keyspace::{self, Kind, Txn, View};
 use crate::resp::Reply;
 use crate::result_limit::ResultSize;
 

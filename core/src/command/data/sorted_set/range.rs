@@ -3,8 +3,7 @@
 use std::ops::Range;
 
 use super::interval::{By, Interval};
-use super::output;
-use super::output::NewSet;
+use super::output::{self, NewSet};
 use crate::command::args::window::Window;
 use crate::command::args::{error, integer, is_word, syntax_error};
 use crate::command::reply::range_reply::{RangeReply, range_read};

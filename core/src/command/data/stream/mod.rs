@@ -22,9 +22,8 @@ pub(crate) use self::read::{
 use crate::command::args::{integer, printable, syntax_error};
 use crate::command::reply::bounded_array::BoundedArray;
 use crate::command::{Answer, Failure};
-use crate::keyspace;
-use crate::keyspace::View;
 use crate::keyspace::types::stream::{Group, Id, Stream, StreamEntry};
+use crate::keyspace::{self, View};
 use crate::resp::{Reply, refusal};
 
 impl From<Id> for Reply {

@@ -19,8 +19,7 @@ use crate::command::table::columns::MovableKeys;
 use crate::command::table::flag_sets::{FAST, GROWS};
 use crate::command::table::key_flags::KeyFlags;
 use crate::command::{Answer, Call, Failure, Flags, Group, Role, Spec};
-use crate::keyspace;
-use crate::keyspace::{Expire, Txn, View};
+use crate::keyspace::{self, Expire, Txn, View};
 use crate::level::DATA_TYPES_LEVEL;
 use crate::resp::Reply;
 

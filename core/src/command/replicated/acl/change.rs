@@ -17,8 +17,7 @@ use super::user::{DEFAULT_USER, PasswordHash, User};
 use super::users::{Records, USERS_KEY, decode_user, encode_user};
 use crate::command::args::{error, is_word, syntax_error};
 use crate::command::{Call, Failure, Flags, Spec};
-use crate::keyspace;
-use crate::keyspace::Txn;
+use crate::keyspace::{self, Txn};
 use crate::level::OPERATIONS_LEVEL;
 use crate::resp::{Reply, refusal};
 

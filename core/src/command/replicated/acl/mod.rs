@@ -33,8 +33,7 @@ use crate::command::session::effect::ok;
 use crate::command::table::container;
 use crate::command::table::flag_sets::{ADMIN, ALWAYS, NOSCRIPT};
 use crate::command::{Action, Effect, Flags, Group, Spec};
-use crate::level::OPERATIONS_LEVEL;
-use crate::level::Redis;
+use crate::level::{OPERATIONS_LEVEL, Redis};
 use crate::resp::Reply;
 
 pub(crate) const ROWS: &[Spec] = &[container::row("acl", ACL).flags(Flags::NODE_LOCAL).docs(

@@ -6,9 +6,8 @@ use sha2::{Digest as _, Sha256};
 
 use super::denial::{Denial, RuleError};
 use super::selector::{Selector, inner_rules};
-use crate::command;
-use crate::command::Spec;
 use crate::command::data::sort;
+use crate::command::{self, Spec};
 use crate::level::Redis;
 use crate::resp::{Reply, refusal};
 

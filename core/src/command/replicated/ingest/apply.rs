@@ -6,8 +6,7 @@ use crate::command::replicated::eval::{Catalog, Library};
 use crate::command::{Failure, contained};
 use crate::keyspace::{Expire, Kind, Ownership, Txn, slot};
 use crate::level::DOCUMENTS_LEVEL;
-use crate::rdb;
-use crate::rdb::{Bounds, Builder, Item, quoted};
+use crate::rdb::{self, Bounds, Builder, Item, quoted};
 use crate::resp::Reply;
 
 /// Stores keys in the hidden spaces.

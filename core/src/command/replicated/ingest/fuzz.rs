@@ -4,9 +4,8 @@ use super::apply;
 use super::records::Writer;
 use crate::command::Failure;
 use crate::keyspace::{Limits, Txn};
-use crate::rdb;
-use crate::rdb::export;
 use crate::rdb::file::{FileReader, Record};
+use crate::rdb::{self, export};
 use crate::resp::Reply;
 use crate::storage::MemoryEngine;
 

@@ -4,11 +4,10 @@
 //! depends on stored data.
 
 use super::{Answer, Args, changes_data, refusal, replica_level_4};
-use crate::command;
 use crate::command::args::is_word;
 use crate::command::data::stream::entries::set_last_id;
 use crate::command::data::stream::ids;
-use crate::command::{Call, Failure};
+use crate::command::{self, Call, Failure};
 use crate::keyspace::types::stream::Stream;
 use crate::keyspace::{Expire, Txn};
 use crate::level::{REDIS_8_LEVEL, Redis};

@@ -2,9 +2,8 @@
 
 use bytes::Bytes;
 
-use crate::resp;
 use crate::resp::writer::{Aggregate, CHAIN_LEN_MIN};
-use crate::resp::{OutputBuffer, Protocol, Reply};
+use crate::resp::{self, OutputBuffer, Protocol, Reply};
 
 /// The output goes to the sink once it has this size. One more short value still fits 256 KiB.
 const PIECE_BYTES: usize = 232 << 10;

@@ -1,9 +1,8 @@
 //! Reads all keys and libraries of a source into a [`Sink`].
 
 use kvd_core::keyspace::Limits;
-use kvd_core::rdb;
-use kvd_core::rdb::Value;
 use kvd_core::rdb::file::Key;
+use kvd_core::rdb::{self, Value};
 
 use super::cluster::Topology;
 use super::file::FileSource;

@@ -3,9 +3,8 @@
 use kvd::env::{Clock as _, SystemClock};
 use kvd_core::keyspace::Limits;
 use kvd_core::level::FEATURE_LEVEL;
-use kvd_core::rdb;
-use kvd_core::rdb::Value;
 use kvd_core::rdb::file::Key;
+use kvd_core::rdb::{self, Value};
 
 use super::dataset::{Dataset, Sink, expires_by};
 use super::indexes::Index;

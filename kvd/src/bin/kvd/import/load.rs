@@ -6,9 +6,8 @@ use kvd::scripting::inspect_library;
 use kvd_core::command::replicated::eval::Library;
 use kvd_core::command::replicated::ingest::records::Writer;
 use kvd_core::keyspace::Limits;
-use kvd_core::rdb;
 use kvd_core::rdb::file::Key;
-use kvd_core::rdb::{ITEM_ROOM_BYTES, Value};
+use kvd_core::rdb::{self, ITEM_ROOM_BYTES, Value};
 
 use super::Result;
 use super::dataset::{Sink, discard, expires_by};

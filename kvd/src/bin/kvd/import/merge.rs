@@ -4,9 +4,8 @@ use std::collections::BTreeMap;
 use std::hash::{BuildHasher as _, RandomState};
 
 use kvd::scripting::inspect_library;
-use kvd_core::rdb;
-use kvd_core::rdb::Value;
 use kvd_core::rdb::file::Key;
+use kvd_core::rdb::{self, Value};
 
 use super::Result;
 use super::cluster::Shard;

@@ -4,9 +4,8 @@ use std::time::Duration;
 
 use kvd_core::command::replicated::eval::decode_libraries;
 use kvd_core::keyspace::{DATABASES, Limits};
-use kvd_core::rdb;
-use kvd_core::rdb::Value;
 use kvd_core::rdb::file::Key;
+use kvd_core::rdb::{self, Value};
 use kvd_core::resp::Reply;
 
 use super::dataset::{Sink, add_library, offer_key};

@@ -1,8 +1,7 @@
 //! Finds a directory for temporary files, also in a container whose root is read-only.
 
-use std::env;
-use std::fmt;
 use std::path::{Path, PathBuf};
+use std::{env, fmt};
 
 use super::{Failed, Import, Result};
 

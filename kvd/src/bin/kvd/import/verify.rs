@@ -6,9 +6,8 @@ use std::{fmt, mem};
 
 use kvd_core::command::replicated::ingest::digest::Digest;
 use kvd_core::keyspace::{DATABASES, Limits};
-use kvd_core::rdb;
-use kvd_core::rdb::Value;
 use kvd_core::rdb::file::Key;
+use kvd_core::rdb::{self, Value};
 
 use super::dataset::{Dataset, Sink, discard, expires_by};
 use super::load::Libraries;

@@ -4,11 +4,9 @@ use std::path::{Path, PathBuf};
 
 use kvd::config::{EngineFlags, LogCommand};
 use kvd::data_dir::KeepOwner;
-use kvd::exit;
-use kvd::offline;
-use kvd::raft::entry;
 use kvd::raft::log::{Change, End, Record, Scan};
-use kvd::raft::{LogId, Vote};
+use kvd::raft::{LogId, Vote, entry};
+use kvd::{exit, offline};
 
 use super::{engine_of, failed};
 use crate::Failed;

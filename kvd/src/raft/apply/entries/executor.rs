@@ -28,8 +28,7 @@ use crate::raft::apply::checkpoints::schedule::replay_work;
 use crate::raft::apply::position::Position;
 use crate::raft::apply::scripts::precomputed::{Computed, Precomputed};
 use crate::raft::apply::scripts::prepared::ScriptGuard;
-use crate::raft::entry;
-use crate::raft::entry::{Group, Stamp};
+use crate::raft::entry::{self, Group, Stamp};
 use crate::raft::types::{Applied, Entry, StoredMembership, proposal_bytes};
 use crate::routing::Routing;
 

@@ -8,10 +8,9 @@ use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use kvd_core::command;
-use kvd_core::command::Call;
 use kvd_core::command::data::search::ENTRY_WORK;
 use kvd_core::command::replicated::eval::is_interpreted;
+use kvd_core::command::{self, Call};
 use kvd_core::keyspace::{Databases, Txn};
 use kvd_core::level::{HISTORY_LEVEL, OPERATIONS_LEVEL};
 use kvd_core::lock::Locked as _;

@@ -5,8 +5,7 @@ use std::mem;
 use kvd_core::command::replicated::ingest::keys::keys_of;
 use kvd_core::keyspace::Limits;
 use kvd_core::rdb::{ITEM_ROOM_BYTES, quoted};
-use kvd_core::resp;
-use kvd_core::resp::{Parsed, RequestParser};
+use kvd_core::resp::{self, Parsed, RequestParser};
 
 use super::Stop;
 use super::position::Position;

@@ -1,7 +1,6 @@
 //! The replication connection. Its thread reads as fast as the source writes, and reconnects by itself.
 
-use std::io;
-use std::io::{BufRead as _, BufReader, ErrorKind, Read as _, Write as _};
+use std::io::{self, BufRead as _, BufReader, ErrorKind, Read as _, Write as _};
 use std::sync::Arc;
 use std::time::Duration;
 
