@@ -202,8 +202,33 @@ pub enum Admin {
     Shutdown,
 }
 
+/// Implements methods by the node's own of the same name.
+macro_rules! forward {
+    ($(fn $name:ident($($arg:ident: $type:ty),*) $(-> $result:ty)?;)*) => {
+        $(fn $name(&self, $($arg: $type),*) $(-> $result)? {
+            Node::$name(self, $($arg),*)
+        })*
+    };
+}
+pub(crate) use forward;
+
 #[async_trait]
 impl Host for Node {
+    forward! {
+        fn engine_failed(error: &storage::Error);
+        fn audience() -> &Audience;
+        fn publish(message: Message) -> usize;
+        fn reads_are_fast() -> bool;
+        fn has_indexes() -> bool;
+        fn leading_runtime() -> Option<tokio::runtime::Handle>;
+        fn limits() -> ConfigLimits;
+        fn status() -> Status;
+        fn hang() -> Option<Hang>;
+        fn feature_level() -> u16;
+        fn set_backend_option(option: &str) -> Result<(), String>;
+        fn client_capacity() -> usize;
+    }
+
     fn parts(&self) -> HostParts {
         HostParts {
             scripts: self.scripts(),
@@ -235,52 +260,12 @@ impl Host for Node {
         Ok(())
     }
 
-    fn engine_failed(&self, error: &storage::Error) {
-        Node::engine_failed(self, error);
-    }
-
-    fn audience(&self) -> &Audience {
-        Node::audience(self)
-    }
-
-    fn publish(&self, message: Message) -> usize {
-        Node::publish(self, message)
-    }
-
-    fn reads_are_fast(&self) -> bool {
-        Node::reads_are_fast(self)
-    }
-
-    fn has_indexes(&self) -> bool {
-        Node::has_indexes(self)
-    }
-
-    fn leading_runtime(&self) -> Option<tokio::runtime::Handle> {
-        Node::leading_runtime(self)
-    }
-
-    fn limits(&self) -> ConfigLimits {
-        Node::limits(self)
-    }
-
-    fn status(&self) -> Status {
-        Node::status(self)
-    }
-
-    fn hang(&self) -> Option<Hang> {
-        Node::hang(self)
-    }
-
     async fn topology(&self, hold: Duration) -> Result<Status, Reply> {
         Node::topology(self, hold).await
     }
 
     async fn absent_members(&self) -> Option<Vec<NodeId>> {
         Node::absent_members(self).await
-    }
-
-    fn feature_level(&self) -> u16 {
-        Node::feature_level(self)
     }
 
     fn addr(&self, port: MemberPort<'_>) -> Option<String> {
@@ -342,16 +327,8 @@ impl Host for Node {
         Node::export(self, options).await
     }
 
-    fn set_backend_option(&self, option: &str) -> Result<(), String> {
-        Node::set_backend_option(self, option)
-    }
-
     fn reconfigure(&self, settings: &Values) -> usize {
         Node::reconfigure(self, settings);
         self.memory_budget()
-    }
-
-    fn client_capacity(&self) -> usize {
-        Node::client_capacity(self)
     }
 }
