@@ -14,7 +14,7 @@ use crate::command::reply::bounded_array::BoundedArray;
 use crate::command::table::columns::{Family, Shape};
 use crate::command::table::flag_sets::GROWS;
 use crate::command::table::key_flags::KeyFlags;
-use crate::command::{Call, Failure, Spec};
+use crate::command::{Answer, Call, Failure, Spec};
 use crate::keyspace::types::sorted_set::SortedSet;
 use crate::keyspace::{Txn, View};
 use crate::resp::Reply;
@@ -72,17 +72,17 @@ fn parse_geoadd<'a>(args: &[&'a [u8]]) -> Result<Addition<'a>, Reply> {
     Ok(addition)
 }
 
-fn geoadd(call: &Call<'_>, txn: &mut Txn<'_>) -> Result<Reply, Failure> {
+fn geoadd(call: &Call<'_>, txn: &mut Txn<'_>) -> Answer {
     parse_geoadd(call.args)?.apply(txn, call.args[1])
 }
 
-fn geopos(call: &Call<'_>, view: &View<'_>) -> Result<Reply, Failure> {
+fn geopos(call: &Call<'_>, view: &View<'_>) -> Answer {
     each_member(call, view, |point| {
         point.map_or(Reply::NullArray, coordinates)
     })
 }
 
-fn geohash(call: &Call<'_>, view: &View<'_>) -> Result<Reply, Failure> {
+fn geohash(call: &Call<'_>, view: &View<'_>) -> Answer {
     each_member(call, view, |point| {
         point
             .map(Point::geohash)
@@ -90,17 +90,13 @@ fn geohash(call: &Call<'_>, view: &View<'_>) -> Result<Reply, Failure> {
     })
 }
 
-fn each_member(
-    call: &Call<'_>,
-    view: &View<'_>,
-    describe: fn(Option<Point>) -> Reply,
-) -> Result<Reply, Failure> {
+fn each_member(call: &Call<'_>, view: &View<'_>, describe: fn(Option<Point>) -> Reply) -> Answer {
     let set = SortedSet::open(view, call.args[1])?;
     let described = |member: &&[u8]| position(&set, member).map(describe);
     BoundedArray::collect(call, call.args[2..].iter().map(described))
 }
 
-fn geodist(call: &Call<'_>, view: &View<'_>) -> Result<Reply, Failure> {
+fn geodist(call: &Call<'_>, view: &View<'_>) -> Answer {
     let unit_m = match call.args[4..] {
         [] => 1.0,
         [unit] => query::unit_m(unit)?,

@@ -9,7 +9,7 @@ use crate::command::reply::bounded_array::BoundedArray;
 use crate::command::table::columns::{Family, MovableKeys, Shape};
 use crate::command::table::flag_sets::{COSTLY, GROWS};
 use crate::command::table::key_flags::KeyFlags;
-use crate::command::{Call, Failure, Spec};
+use crate::command::{Answer, Call, Failure, Spec};
 use crate::keyspace::types::sorted_set::{Boundary, Scored, SortedSet};
 use crate::keyspace::{Txn, View};
 use crate::resp::Reply;
@@ -104,13 +104,13 @@ struct Match {
     distance_m: f64,
 }
 
-fn read(call: &Call<'_>, view: &View<'_>, form: Form) -> Result<Reply, Failure> {
+fn read(call: &Call<'_>, view: &View<'_>, form: Form) -> Answer {
     let set = SortedSet::open(view, call.args[1])?;
     let query = Query::parse(call.args, form, false, &set)?;
     reply(call, &query, search(&set, &query)?)
 }
 
-fn write(call: &Call<'_>, txn: &mut Txn<'_>, form: Form) -> Result<Reply, Failure> {
+fn write(call: &Call<'_>, txn: &mut Txn<'_>, form: Form) -> Answer {
     let (source, event) = match form {
         Form::Search => (call.args[2], "geosearchstore"),
         Form::Radius | Form::RadiusByMember => (call.args[1], "georadiusstore"),
@@ -182,7 +182,7 @@ fn keep_best(matches: &mut Vec<Match>, order: Option<Order>, count: usize) {
     matches.truncate(count);
 }
 
-fn reply(call: &Call<'_>, query: &Query<'_>, matches: Vec<Match>) -> Result<Reply, Failure> {
+fn reply(call: &Call<'_>, query: &Query<'_>, matches: Vec<Match>) -> Answer {
     let mut reply = BoundedArray::new(call);
     for Match { scored, distance_m } in matches {
         if !query.has_details() {

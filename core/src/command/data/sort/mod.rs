@@ -15,7 +15,7 @@ use crate::command::replicated::acl::Categories;
 use crate::command::table::columns::MovableKeys;
 use crate::command::table::flag_sets::{COSTLY, GROWS};
 use crate::command::table::key_flags::KeyFlags;
-use crate::command::{Call, Failure, Flags, Group, Role, Spec};
+use crate::command::{Answer, Call, Failure, Flags, Group, Role, Spec};
 use crate::keyspace::collection::{Collection, Tree};
 use crate::keyspace::types::sorted_set::{SortedSet, ordered_bits};
 use crate::keyspace::{Kind, Txn, View};
@@ -77,7 +77,7 @@ enum Weight {
     Number(u64),
 }
 
-fn sort(call: &Call<'_>, txn: &mut Txn<'_>) -> Result<Reply, Failure> {
+fn sort(call: &Call<'_>, txn: &mut Txn<'_>) -> Answer {
     let query = Query::parse(call.args, true)?;
     let view = txn.view();
     let (values, size) = query.run(&view, call.args[1])?;
@@ -98,7 +98,7 @@ fn sort(call: &Call<'_>, txn: &mut Txn<'_>) -> Result<Reply, Failure> {
     Ok(Reply::Int(len as i64))
 }
 
-fn sort_ro(call: &Call<'_>, view: &View<'_>) -> Result<Reply, Failure> {
+fn sort_ro(call: &Call<'_>, view: &View<'_>) -> Answer {
     let (values, _) = Query::parse(call.args, false)?.run(view, call.args[1])?;
     Ok(array(values))
 }

@@ -4,7 +4,7 @@ use crate::command::args::{double, error, is_word, syntax_error};
 use crate::command::table::columns::Family;
 use crate::command::table::flag_sets::{FAST, GROWS, ONE_EDIT};
 use crate::command::table::key_flags::KeyFlags;
-use crate::command::{Call, Failure, Spec};
+use crate::command::{Answer, Call, Failure, Spec};
 use crate::keyspace::Txn;
 use crate::keyspace::types::sorted_set::SortedSet;
 use crate::resp::{Reply, refusal};
@@ -76,11 +76,7 @@ impl Addition<'_> {
         }
     }
 
-    pub(in crate::command) fn apply(
-        &self,
-        txn: &mut Txn<'_>,
-        key: &[u8],
-    ) -> Result<Reply, Failure> {
+    pub(in crate::command) fn apply(&self, txn: &mut Txn<'_>, key: &[u8]) -> Answer {
         let mut set = SortedSet::open(&txn.view(), key)?;
         let (mut count, mut written) = (0, None);
         for (member, given) in &self.members {
@@ -126,7 +122,7 @@ impl Addition<'_> {
     }
 }
 
-fn add(call: &Call<'_>, txn: &mut Txn<'_>, increment: bool) -> Result<Reply, Failure> {
+fn add(call: &Call<'_>, txn: &mut Txn<'_>, increment: bool) -> Answer {
     parse(call.args, increment)?.apply(txn, call.args[1])
 }
 

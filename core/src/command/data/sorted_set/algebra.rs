@@ -12,7 +12,7 @@ use crate::command::data::set::algebra::Sources;
 use crate::command::table::columns::{Family, MovableKeys, Shape};
 use crate::command::table::flag_sets::{COSTLY, GROWS};
 use crate::command::table::key_flags::KeyFlags;
-use crate::command::{Call, Failure, Flags, Spec};
+use crate::command::{Answer, Call, Failure, Flags, Spec};
 use crate::keyspace::collection::{Collection, Tree, damaged};
 use crate::keyspace::types::sorted_set::{Scored, decode_score, ordered_bits};
 use crate::keyspace::{Kind, Txn, View};
@@ -156,7 +156,7 @@ struct Query<'a> {
     with_scores: bool,
 }
 
-fn list(call: &Call<'_>, view: &View<'_>, operation: Operation) -> Result<Reply, Failure> {
+fn list(call: &Call<'_>, view: &View<'_>, operation: Operation) -> Answer {
     let query = Query::parse(call.args, view, operation, false)?;
     let result = query.run()?;
     output::array(
@@ -167,7 +167,7 @@ fn list(call: &Call<'_>, view: &View<'_>, operation: Operation) -> Result<Reply,
     )
 }
 
-fn store(call: &Call<'_>, txn: &mut Txn<'_>, operation: Operation) -> Result<Reply, Failure> {
+fn store(call: &Call<'_>, txn: &mut Txn<'_>, operation: Operation) -> Answer {
     let event = match operation {
         Operation::Union => "zunionstore",
         Operation::Intersection => "zinterstore",
@@ -178,7 +178,7 @@ fn store(call: &Call<'_>, txn: &mut Txn<'_>, operation: Operation) -> Result<Rep
     NewSet::build(&view, result.into_iter().map(Ok))?.store(txn, call.args[1], event)
 }
 
-fn zintercard(call: &Call<'_>, view: &View<'_>) -> Result<Reply, Failure> {
+fn zintercard(call: &Call<'_>, view: &View<'_>) -> Answer {
     let (keys, options) = split_keys(call.args, 1)?;
     inputs(sources(view), keys)?;
     sets::cardinality(sources(view), keys, options)

@@ -18,7 +18,7 @@ use crate::command::reply::range_reply::{Heading, RangeReply, Written, streamed_
 use crate::command::table::columns::{Family, Shape};
 use crate::command::table::flag_sets::{COSTLY, FAST};
 use crate::command::table::key_flags::KeyFlags;
-use crate::command::{Call, Failure, Spec};
+use crate::command::{Answer, Call, Spec};
 use crate::keyspace::View;
 use crate::keyspace::types::sorted_set::{Scored, SortedSet, decode_score};
 use crate::resp::{Reply, number};
@@ -82,19 +82,19 @@ pub(crate) const ROWS: &[Spec] = &Family::SortedSet.rows([
         ),
 ]);
 
-fn zcard(call: &Call<'_>, view: &View<'_>) -> Result<Reply, Failure> {
+fn zcard(call: &Call<'_>, view: &View<'_>) -> Answer {
     Ok(Reply::Int(SortedSet::open(view, call.args[1])?.len() as i64))
 }
 
-fn score(set: &SortedSet<'_>, member: &[u8]) -> Result<Reply, Failure> {
+fn score(set: &SortedSet<'_>, member: &[u8]) -> Answer {
     Ok(set.score(member)?.map_or(Reply::Null, Reply::Double))
 }
 
-fn zscore(call: &Call<'_>, view: &View<'_>) -> Result<Reply, Failure> {
+fn zscore(call: &Call<'_>, view: &View<'_>) -> Answer {
     score(&SortedSet::open(view, call.args[1])?, call.args[2])
 }
 
-fn zmscore(call: &Call<'_>, view: &View<'_>) -> Result<Reply, Failure> {
+fn zmscore(call: &Call<'_>, view: &View<'_>) -> Answer {
     let set = SortedSet::open(view, call.args[1])?;
     BoundedArray::collect(
         call,
@@ -102,7 +102,7 @@ fn zmscore(call: &Call<'_>, view: &View<'_>) -> Result<Reply, Failure> {
     )
 }
 
-fn rank(call: &Call<'_>, view: &View<'_>, reverse: bool) -> Result<Reply, Failure> {
+fn rank(call: &Call<'_>, view: &View<'_>, reverse: bool) -> Answer {
     let (with_score, absent) = match call.args[3..] {
         [] => (false, Reply::Null),
         [option] if is_word(option, "WITHSCORE") => (true, Reply::NullArray),

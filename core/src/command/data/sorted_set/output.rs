@@ -2,7 +2,7 @@
 
 use crate::command::reply::bounded_array::BoundedArray;
 use crate::command::reply::range_reply::{RangeReply, Written};
-use crate::command::{Call, Failure};
+use crate::command::{Answer, Call, Failure};
 use crate::keyspace::collection::{Collection, Edit};
 use crate::keyspace::types::sorted_set::{Scored, SortedSet};
 use crate::keyspace::{self, Kind, Txn, View};
@@ -26,7 +26,7 @@ pub(super) fn array(
     len: u64,
     members: impl Iterator<Item = Member>,
     with_scores: bool,
-) -> Result<Reply, Failure> {
+) -> Answer {
     let mut array = BoundedArray::expecting(call, if with_scores { 3 * len } else { len })?;
     for scored in members {
         array.add(element(scored?, with_scores))?;
@@ -97,7 +97,7 @@ impl NewSet {
         txn: &mut Txn<'_>,
         key: &[u8],
         event: &'static str,
-    ) -> Result<Reply, Failure> {
+    ) -> Answer {
         self.size.charge(txn)?;
         txn.save(key, self.edit, (self.len > 0).then_some(event).as_slice())?;
         Ok(Reply::Int(self.len as i64))

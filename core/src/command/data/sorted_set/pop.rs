@@ -9,7 +9,7 @@ use crate::command::data::blocking::Form;
 use crate::command::table::columns::{Family, MovableKeys, Shape};
 use crate::command::table::flag_sets::{FAST, NOSCRIPT_IN_7_0};
 use crate::command::table::key_flags::KeyFlags;
-use crate::command::{Call, Failure, Spec};
+use crate::command::{Answer, Call, Failure, Spec};
 use crate::keyspace::types::sorted_set::SortedSet;
 use crate::keyspace::{Kind, Txn};
 use crate::resp::Reply;
@@ -98,30 +98,26 @@ impl End {
     }
 }
 
-fn zpop(call: &Call<'_>, txn: &mut Txn<'_>, end: End) -> Result<Reply, Failure> {
+fn zpop(call: &Call<'_>, txn: &mut Txn<'_>, end: End) -> Answer {
     let popped = pop(call, txn, call.args[1], end, optional(call.args, count)?)?;
     Ok(popped.unwrap_or(Reply::Array(Vec::new())))
 }
 
-fn bzpop(call: &Call<'_>, txn: &mut Txn<'_>, end: End) -> Result<Reply, Failure> {
+fn bzpop(call: &Call<'_>, txn: &mut Txn<'_>, end: End) -> Answer {
     last_timeout(call.args)?;
     let (keys, count) = (&call.args[1..call.args.len() - 1], None);
     pop_first(call, txn, MultiPop { keys, end, count })
 }
 
-fn zmpop(call: &Call<'_>, txn: &mut Txn<'_>) -> Result<Reply, Failure> {
+fn zmpop(call: &Call<'_>, txn: &mut Txn<'_>) -> Answer {
     pop_first(call, txn, MultiPop::parse(call.args, End::parse)?)
 }
 
-fn bzmpop(call: &Call<'_>, txn: &mut Txn<'_>) -> Result<Reply, Failure> {
+fn bzmpop(call: &Call<'_>, txn: &mut Txn<'_>) -> Answer {
     pop_first(call, txn, MultiPop::parse_blocking(call.args, End::parse)?)
 }
 
-fn pop_first(
-    call: &Call<'_>,
-    txn: &mut Txn<'_>,
-    request: MultiPop<'_, End>,
-) -> Result<Reply, Failure> {
+fn pop_first(call: &Call<'_>, txn: &mut Txn<'_>, request: MultiPop<'_, End>) -> Answer {
     for key in request.keys {
         let mut parts = match pop(call, txn, key, request.end, request.count)? {
             None => continue,

@@ -10,7 +10,7 @@ use crate::command::reply::range_reply::{RangeReply, range_read};
 use crate::command::table::columns::{Family, Shape};
 use crate::command::table::flag_sets::{FAST, GROWS};
 use crate::command::table::key_flags::KeyFlags;
-use crate::command::{Call, Failure, Spec};
+use crate::command::{Answer, Call, Failure, Spec};
 use crate::keyspace::types::sorted_set::SortedSet;
 use crate::keyspace::{Txn, View};
 use crate::resp::Reply;
@@ -194,7 +194,7 @@ fn range(
     })
 }
 
-fn zrangestore(call: &Call<'_>, txn: &mut Txn<'_>) -> Result<Reply, Failure> {
+fn zrangestore(call: &Call<'_>, txn: &mut Txn<'_>) -> Answer {
     let query = Query::parse(&call.args[3..], Form::Store)?;
     let view = txn.view();
     let set = SortedSet::open(&view, call.args[2])?;
@@ -203,7 +203,7 @@ fn zrangestore(call: &Call<'_>, txn: &mut Txn<'_>) -> Result<Reply, Failure> {
     NewSet::build(&view, set.range(ranks, false))?.store(txn, call.args[1], "zrangestore")
 }
 
-fn count(call: &Call<'_>, view: &View<'_>, by: By) -> Result<Reply, Failure> {
+fn count(call: &Call<'_>, view: &View<'_>, by: By) -> Answer {
     let interval = Interval::parse(by, call.args[2], call.args[3], false)?;
     let ranks = interval.ranks(&SortedSet::open(view, call.args[1])?)?;
     Ok(Reply::Int((ranks.end - ranks.start) as i64))

@@ -7,7 +7,7 @@ use super::output;
 use crate::command::table::columns::Family;
 use crate::command::table::flag_sets::{FAST, ONE_EDIT};
 use crate::command::table::key_flags::KeyFlags;
-use crate::command::{Call, Failure, Spec};
+use crate::command::{Answer, Call, Failure, Spec};
 use crate::keyspace::Txn;
 use crate::keyspace::collection::Edit;
 use crate::keyspace::types::sorted_set::SortedSet;
@@ -104,7 +104,7 @@ impl Removal {
     }
 }
 
-fn zrem(call: &Call<'_>, txn: &mut Txn<'_>) -> Result<Reply, Failure> {
+fn zrem(call: &Call<'_>, txn: &mut Txn<'_>) -> Answer {
     let mut set = SortedSet::open(&txn.view(), call.args[1])?;
     let mut removed = 0;
     for member in &call.args[2..] {
@@ -118,7 +118,7 @@ fn interval<'a>(args: &[&'a [u8]], by: By) -> Result<Interval<'a>, Reply> {
     Interval::parse(by, args[2], args[3], false)
 }
 
-fn remove(call: &Call<'_>, txn: &mut Txn<'_>, by: By) -> Result<Reply, Failure> {
+fn remove(call: &Call<'_>, txn: &mut Txn<'_>, by: By) -> Answer {
     let interval = interval(call.args, by)?;
     let set = SortedSet::open(&txn.view(), call.args[1])?;
     let ranks = interval.ranks(&set)?;

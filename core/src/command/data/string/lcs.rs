@@ -3,7 +3,7 @@
 
 use crate::command::args::{error, integer, is_word, syntax_error};
 use crate::command::table::flag_sets::COSTLY;
-use crate::command::{Call, Failure, Group, Spec};
+use crate::command::{Answer, Call, Group, Spec};
 use crate::keyspace::View;
 use crate::resp::{Reply, refusal};
 
@@ -57,7 +57,7 @@ fn options(args: &[&[u8]]) -> Result<Options, Reply> {
     Ok(options)
 }
 
-fn lcs(call: &Call<'_>, view: &View<'_>) -> Result<Reply, Failure> {
+fn lcs(call: &Call<'_>, view: &View<'_>) -> Answer {
     let options = options(&call.args[3..])?;
     let a = view.get_string(call.args[1])?.unwrap_or_default();
     let b = view.get_string(call.args[2])?.unwrap_or_default();

@@ -16,7 +16,7 @@ use super::selector::{edit_rules, inner_rules, is_separator};
 use super::user::{DEFAULT_USER, PasswordHash, User};
 use super::users::{Records, USERS_KEY, decode_user, encode_user};
 use crate::command::args::{error, is_word, syntax_error};
-use crate::command::{Call, Failure, Flags, Spec};
+use crate::command::{Answer, Call, Failure, Flags, Spec};
 use crate::keyspace::{self, Txn};
 use crate::level::OPERATIONS_LEVEL;
 use crate::resp::{Reply, refusal};
@@ -162,7 +162,7 @@ pub(super) fn check_size(bytes: usize) -> Result<(), Reply> {
     }
 }
 
-fn set_user(call: &Call<'_>, txn: &mut Txn<'_>) -> Result<Reply, Failure> {
+fn set_user(call: &Call<'_>, txn: &mut Txn<'_>) -> Answer {
     let (name, initial, rules) = (call.args[2], call.args[3], &call.args[4..]);
     if name.iter().any(is_separator) {
         return Err(syntax_error().into());
@@ -198,7 +198,7 @@ fn set_user(call: &Call<'_>, txn: &mut Txn<'_>) -> Result<Reply, Failure> {
     Ok(Reply::Ok)
 }
 
-fn delete_users(call: &Call<'_>, txn: &mut Txn<'_>) -> Result<Reply, Failure> {
+fn delete_users(call: &Call<'_>, txn: &mut Txn<'_>) -> Answer {
     let stored = txn.view().system(USERS_KEY)?.unwrap_or_default();
     let mut records = Records::decode(&stored).ok_or_else(damaged)?;
     let names = call.args[2..].iter();

@@ -20,7 +20,7 @@ use crate::command::table::behaviour::ActionFn;
 use crate::command::table::columns::{Family, MovableKeys};
 use crate::command::table::container::{help, missing_subcommand};
 use crate::command::table::flag_sets::{COSTLY, NOSCRIPT};
-use crate::command::{Action, Call, Effect, Failure, Flags, Spec};
+use crate::command::{Action, Answer, Call, Effect, Failure, Flags, Spec};
 use crate::keyspace::{Txn, View};
 pub use crate::rdb::libraries::decode_libraries;
 use crate::resp::{Reply, refusal};
@@ -142,7 +142,7 @@ const fn kill(name: &'static str, action: ActionFn) -> Spec {
 }
 
 /// The reply when a row's function is called directly, without an interpreter.
-fn needs_interpreter() -> Result<Reply, Failure> {
+fn needs_interpreter() -> Answer {
     refusal("ERR scripts need a running node")
 }
 
@@ -283,14 +283,14 @@ fn debug(args: &[&[u8]]) -> Result<Effect, Reply> {
     }
 }
 
-fn exists(call: &Call<'_>, view: &View<'_>) -> Result<Reply, Failure> {
+fn exists(call: &Call<'_>, view: &View<'_>) -> Answer {
     let found = call.args[2..]
         .iter()
         .map(|sha| Ok(Reply::Int(is_cached(view, sha)?.into())));
     found.collect::<Result<_, _>>().map(Reply::Array)
 }
 
-fn flush(call: &Call<'_>, txn: &mut Txn<'_>) -> Result<Reply, Failure> {
+fn flush(call: &Call<'_>, txn: &mut Txn<'_>) -> Answer {
     if !is_flush_mode(&call.args[2..]) {
         return refusal("ERR SCRIPT FLUSH only support SYNC|ASYNC option");
     }
