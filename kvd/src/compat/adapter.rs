@@ -7,7 +7,7 @@ use async_trait::async_trait;
 use kvd_core::level::FIRST_LEVEL;
 use kvd_core::pubsub::Message;
 use kvd_core::rdb::export;
-use kvd_core::resp::{Reply, refusal};
+use kvd_core::resp::Reply;
 use kvd_core::storage;
 
 use super::service::Service;
@@ -18,7 +18,6 @@ use crate::push::Audience;
 use crate::raft::NodeId;
 use crate::raft::entry::Group;
 use crate::raft::snapshot::spool::Spool;
-use crate::scripting::Scripts;
 use crate::server::host::{Admin, Condition, Host, HostParts, InfoSection, MemberPort};
 use crate::server::proposed::Proposed;
 
@@ -57,10 +56,7 @@ impl<S: Service> Host for Adapter<S> {
     }
 
     async fn export(&self, options: export::Options) -> Result<(String, Spool), Reply> {
-        match self.0.as_node() {
-            Some(node) => node.export(options).await,
-            None => refusal("ERR this service does not support SYNC"),
-        }
+        self.0.export(options).await
     }
 
     fn hang(&self) -> Option<Hang> {
@@ -72,15 +68,15 @@ impl<S: Service> Host for Adapter<S> {
     }
 
     fn parts(&self) -> HostParts {
-        let without_node = || HostParts {
-            scripts: Arc::new(Scripts::new(self.0.tuning().script_time_limit)),
-            access: Arc::default(),
-            routing: Arc::default(),
-            metrics: Arc::default(),
-            memory_budget_bytes: usize::MAX,
-            reply_spool: None,
-        };
-        self.0.as_node().map_or_else(without_node, Node::parts)
+        let node = self.0.as_node();
+        HostParts {
+            scripts: self.0.scripts(),
+            access: node.map_or_else(Arc::default, Node::access),
+            routing: node.map_or_else(Arc::default, |node| node.routing().clone()),
+            metrics: self.0.client_metrics(),
+            memory_budget_bytes: node.map_or(usize::MAX, Node::memory_budget),
+            reply_spool: node.map(Node::reply_spool),
+        }
     }
 
     async fn propose(&self, group: Group) -> Proposed {
@@ -99,12 +95,19 @@ impl<S: Service> Host for Adapter<S> {
     }
 
     async fn ensure(&self, condition: Condition) -> Result<(), Reply> {
-        match (condition, self.0.as_node()) {
-            (Condition::TimeAdvanced, _) => self.0.tick().await,
-            (Condition::Level(command, level), _) => self.0.require_level(command, level).await,
-            (newer, Some(node)) => node.ensure(newer).await,
-            (_, None) => Ok(()),
+        match condition {
+            Condition::TimeAdvanced => self.0.tick().await?,
+            Condition::Level(command, level) => self.0.require_level(command, level).await?,
+            Condition::UsersConfirmed => self.0.confirm_users().await?,
+            Condition::UsersRefreshed => self.0.refresh_users().await,
+            Condition::UsersSpread(index) => self.0.spread_users(index).await,
+            Condition::Quorum => {
+                if let Some(node) = self.0.as_node() {
+                    node.await_quorum().await;
+                }
+            }
         }
+        Ok(())
     }
 
     async fn absent_members(&self) -> Option<Vec<NodeId>> {
@@ -116,11 +119,10 @@ impl<S: Service> Host for Adapter<S> {
     }
 
     fn addr(&self, port: MemberPort<'_>) -> Option<String> {
-        match (port, self.0.as_node()) {
-            (port, Some(node)) => node.addr(port),
-            (MemberPort::Client { of, tls: false }, _) => Some(of.member.client_addr.clone()),
-            (MemberPort::OtherLeader { tls: false }, _) => Some(self.0.redirect()?.client_addr),
-            _ => None,
+        match port {
+            MemberPort::Client { of, tls } => self.0.client_addr(of.id, &of.member, tls),
+            MemberPort::OtherLeader { tls } => self.0.redirect_addr(tls),
+            MemberPort::Sentinel { .. } => self.0.as_node()?.addr(port),
         }
     }
 
@@ -162,9 +164,10 @@ impl<S: Service> Host for Adapter<S> {
     }
 
     async fn backup(&self, spares_disk: bool) -> Result<(u64, Spool), Reply> {
-        match self.0.as_node() {
-            Some(node) if spares_disk => node.guarded_backup().await,
-            _ => self.0.backup().await,
+        if spares_disk {
+            self.0.guarded_backup().await
+        } else {
+            self.0.backup().await
         }
     }
 

@@ -1,18 +1,21 @@
 //! The released interface between a server and a node.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use kvd_core::pubsub::Message;
+use kvd_core::rdb::export;
 use kvd_core::resp::Reply;
 use kvd_core::storage;
 
 use crate::config::Tuning;
+use crate::metrics::Metrics;
 use crate::node::{ConfigLimits, Early, JoinRequest, Node, ReadLevel, Reading, Status, Written};
 use crate::push::Audience;
 use crate::raft::entry::Group;
 use crate::raft::snapshot::spool::Spool;
 use crate::raft::{Member, NodeId};
-use crate::scripting::not_busy;
+use crate::scripting::{Scripts, not_busy};
 use crate::server::host::forward;
 
 /// The operations that connections need from a node. An error applies to every command of a batch.
@@ -80,6 +83,11 @@ pub trait Service: Clone + Send + Sync + 'static {
     fn shutdown(&self);
     /// Sizes that are checked before a command enters the log.
     fn limits(&self) -> ConfigLimits;
+    /// As [`backup`](Self::backup), but fails rather than fill the disk.
+    #[doc(hidden)]
+    fn guarded_backup(&self) -> impl Future<Output = Result<(u64, Spool), Reply>> + Send {
+        self.backup()
+    }
     /// Compacts this node's engine, and replies when it is done.
     fn compact(&self) -> impl Future<Output = Reply> + Send {
         async { Reply::error("ERR this service does not support COMPACT") }
@@ -100,6 +108,39 @@ pub trait Service: Clone + Send + Sync + 'static {
     ) -> impl Future<Output = Result<(), Reply>> + Send {
         async { Ok(()) }
     }
+    /// The interpreters for read-only scripts. The server asks once.
+    #[doc(hidden)]
+    fn scripts(&self) -> Arc<Scripts> {
+        Arc::new(Scripts::new(self.tuning().script_time_limit))
+    }
+    /// The counters that the server updates. It asks once.
+    #[doc(hidden)]
+    fn client_metrics(&self) -> Arc<Metrics> {
+        Arc::default()
+    }
+    /// Writes an RDB file that holds everything acknowledged so far, and describes it in a line.
+    #[doc(hidden)]
+    fn export(
+        &self,
+        _options: export::Options,
+    ) -> impl Future<Output = Result<(String, Spool), Reply>> + Send {
+        async { Err(Reply::error("ERR this service does not support SYNC")) }
+    }
+    /// Waits until the node knows every acknowledged change of the users.
+    #[doc(hidden)]
+    fn confirm_users(&self) -> impl Future<Output = Result<(), Reply>> + Send {
+        async { Ok(()) }
+    }
+    /// The same, but gives up quickly without a quorum.
+    #[doc(hidden)]
+    fn refresh_users(&self) -> impl Future<Output = ()> + Send {
+        async {}
+    }
+    /// Waits until the reachable members enforce the change of the users at this log index.
+    #[doc(hidden)]
+    fn spread_users(&self, _index: u64) -> impl Future<Output = ()> + Send {
+        async {}
+    }
     /// Aborts a running script, or a running function.
     fn kill_script(&self, _function: bool) -> impl Future<Output = Reply> + Send {
         async { not_busy() }
@@ -107,6 +148,16 @@ pub trait Service: Clone + Send + Sync + 'static {
     /// The node's tuning, from which the server takes its connection limits.
     fn tuning(&self) -> Tuning {
         Tuning::default()
+    }
+    /// Where a member serves TLS clients, or else plain ones; `None` if it has no such port.
+    #[doc(hidden)]
+    fn client_addr(&self, _id: NodeId, member: &Member, tls: bool) -> Option<String> {
+        (!tls).then(|| member.client_addr.clone())
+    }
+    /// The same for the leader, when that is known to be another node.
+    #[doc(hidden)]
+    fn redirect_addr(&self, tls: bool) -> Option<String> {
+        Some(self.redirect().filter(|_| !tls)?.client_addr)
     }
     /// The most clients that leave the node enough file descriptors.
     fn client_capacity(&self) -> usize {
@@ -145,8 +196,16 @@ impl Service for Node {
         fn raft_info() -> Vec<(String, String)>;
         fn shutdown();
         fn limits() -> ConfigLimits;
+        fn guarded_backup() -> impl Future<Output = Result<(u64, Spool), Reply>> + Send;
         fn reset_time() -> impl Future<Output = Reply> + Send;
+        fn scripts() -> Arc<Scripts>;
+        fn export(options: export::Options) -> impl Future<Output = Result<(String, Spool), Reply>> + Send;
+        fn confirm_users() -> impl Future<Output = Result<(), Reply>> + Send;
+        fn refresh_users() -> impl Future<Output = ()> + Send;
+        fn spread_users(index: u64) -> impl Future<Output = ()> + Send;
         fn kill_script(function: bool) -> impl Future<Output = Reply> + Send;
+        fn client_addr(id: NodeId, member: &Member, tls: bool) -> Option<String>;
+        fn redirect_addr(tls: bool) -> Option<String>;
         fn client_capacity() -> usize;
     }
 
@@ -160,6 +219,10 @@ impl Service for Node {
 
     async fn require_level(&self, command: &str, level: u16) -> Result<(), Reply> {
         self.await_level(command, level).await
+    }
+
+    fn client_metrics(&self) -> Arc<Metrics> {
+        Node::client_metrics(self).clone()
     }
 
     fn tuning(&self) -> Tuning {
