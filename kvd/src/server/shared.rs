@@ -147,6 +147,6 @@ impl Shared {
         let sentinel = self.operations.sentinel.clone();
         let subscriptions = Subscriptions::new(entry.clone(), sentinel, self.routing.clone());
         let tracker = Tracker::new(self.host.clone(), entry.clone());
-        Session::new(entry, settings, login, subscriptions, tracker)
+        Session::new(settings, entry, login, subscriptions, tracker)
     }
 }

@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use derive_new::new;
 use tokio::time::{Instant, sleep};
 
 use crate::node::core::Core;
@@ -51,16 +52,13 @@ struct Greeted {
 }
 
 /// Greets the other members, and answers their greetings.
+#[derive(new)]
 pub(in crate::node) struct Greeter {
     core: Arc<Core>,
     barrier: Arc<Barrier>,
 }
 
 impl Greeter {
-    pub(in crate::node) fn new(core: Arc<Core>, barrier: Arc<Barrier>) -> Self {
-        Greeter { core, barrier }
-    }
-
     /// Greets the other members until one answers that this node was removed.
     pub(in crate::node) async fn run(&self, was_member: impl Fn() -> bool) {
         let mut known: BTreeMap<NodeId, Greeted> = BTreeMap::new();

@@ -24,6 +24,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use derive_new::new;
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 use kvd_core::lock::Locked as _;
@@ -60,19 +61,27 @@ pub(super) struct ReadPoint {
 }
 
 /// The read barrier: the reads waiting for the next round.
+#[derive(new)]
 pub(super) struct Barrier {
     core: Arc<Core>,
     time: Arc<Timekeeper>,
+    #[new(default)]
     waiting: Mutex<Vec<Reader>>,
     /// The barrier has shut down.
+    #[new(default)]
     over: AtomicBool,
+    #[new(default)]
     wake: Notify,
+    #[new(value = "Arc::new(Semaphore::new(ROUNDS_IN_FLIGHT_MAX))")]
     rounds: Arc<Semaphore>,
     /// Notified when a round ends.
+    #[new(default)]
     ended: Notify,
     /// The member that last confirmed this leader.
+    #[new(default)]
     stood: AtomicU64,
     /// The applied state was current at this time.
+    #[new(default)]
     fresh_at: Mutex<Option<Instant>>,
 }
 
@@ -83,20 +92,6 @@ struct Reader {
 }
 
 impl Barrier {
-    pub(super) fn new(core: Arc<Core>, time: Arc<Timekeeper>) -> Self {
-        Barrier {
-            core,
-            time,
-            waiting: Mutex::default(),
-            over: AtomicBool::new(false),
-            wake: Notify::new(),
-            rounds: Arc::new(Semaphore::new(ROUNDS_IN_FLIGHT_MAX)),
-            ended: Notify::new(),
-            stood: AtomicU64::new(0),
-            fresh_at: Mutex::new(None),
-        }
-    }
-
     fn push(&self, readers: impl IntoIterator<Item = Reader>) {
         let mut waiting = self.waiting.locked();
         if self.over.load(Ordering::Relaxed) {

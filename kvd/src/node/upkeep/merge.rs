@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use derive_new::new;
 use kvd_core::level::DELTAS_LEVEL;
 use kvd_core::storage::DeltaLimits;
 use tokio::time::{Instant, sleep};
@@ -30,16 +31,13 @@ const DISK_PART: u64 = 8;
 const MEMORY_PART: usize = 8;
 
 /// The task that merges deltas.
+#[derive(new)]
 pub(in crate::node) struct Merger {
     machine: StateMachine,
     disk: Arc<DiskGuard>,
 }
 
 impl Merger {
-    pub(in crate::node) fn new(machine: StateMachine, disk: Arc<DiskGuard>) -> Self {
-        Merger { machine, disk }
-    }
-
     pub(in crate::node) async fn run(self) {
         let store = self.machine.store();
         let (mut busy_changes, mut busy_at) = (store.changes(), Instant::now());

@@ -25,6 +25,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use derive_new::new;
 use kvd_core::command::data::search::{self, INDEXED_BYTES_MAX};
 use kvd_core::lock::Locked as _;
 use kvd_core::resp::Reply;
@@ -138,6 +139,7 @@ impl Job {
 }
 
 /// The queue of command batches, and the entries and requests in flight.
+#[derive(new)]
 pub(super) struct Proposer {
     core: Arc<Core>,
     time: Arc<Timekeeper>,
@@ -145,20 +147,32 @@ pub(super) struct Proposer {
     metrics: Arc<NodeMetrics>,
     access: Arc<Access>,
     runner: ScriptRunner,
+    #[new(default)]
     queue: Mutex<VecDeque<Job>>,
+    #[new(default)]
     wake: Notify,
     /// The earliest time to retry refused batches.
+    #[new(default)]
     again_at: Mutex<Option<Instant>>,
+    #[new(value = "Linger::new()")]
     lingering: Linger,
     /// Batches in entries whose outcome is not known yet.
+    #[new(default)]
     unanswered: Arc<AtomicUsize>,
+    #[new(value = "Arc::new(Semaphore::new(ENTRIES_IN_FLIGHT_MAX))")]
     entries: Arc<Semaphore>,
+    #[new(value = "Arc::new(Semaphore::new(ENTRIES_UNCOMMITTED_MAX))")]
     uncommitted: Arc<Semaphore>,
+    #[new(value = "Arc::new(Semaphore::new(FORWARDS_IN_FLIGHT_MAX))")]
     forwards: Arc<Semaphore>,
     origins: Arc<Origins>,
+    #[new(default)]
     in_flight: InFlight,
+    #[new(default)]
     parked: Parked,
+    #[new(default)]
     script_clock: ScriptClock,
+    #[new(default)]
     pipeline: Pipeline,
 }
 
@@ -194,38 +208,6 @@ struct AppendPermit {
 }
 
 impl Proposer {
-    pub(super) fn new(
-        core: Arc<Core>,
-        time: Arc<Timekeeper>,
-        publisher: Arc<Publisher>,
-        metrics: Arc<NodeMetrics>,
-        access: Arc<Access>,
-        runner: ScriptRunner,
-        origins: Arc<Origins>,
-    ) -> Self {
-        Proposer {
-            core,
-            time,
-            publisher,
-            metrics,
-            access,
-            runner,
-            queue: Mutex::default(),
-            wake: Notify::new(),
-            again_at: Mutex::default(),
-            lingering: Linger::new(),
-            unanswered: Arc::default(),
-            entries: Arc::new(Semaphore::new(ENTRIES_IN_FLIGHT_MAX)),
-            uncommitted: Arc::new(Semaphore::new(ENTRIES_UNCOMMITTED_MAX)),
-            forwards: Arc::new(Semaphore::new(FORWARDS_IN_FLIGHT_MAX)),
-            origins,
-            in_flight: InFlight::default(),
-            parked: Parked::default(),
-            script_clock: ScriptClock::default(),
-            pipeline: Pipeline::default(),
-        }
-    }
-
     /// Waits until the next entry may be appended.
     async fn permit(&self) -> AppendPermit {
         AppendPermit {

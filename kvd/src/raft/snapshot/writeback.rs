@@ -4,6 +4,7 @@ use std::fs::File;
 use std::io::{self, Write};
 use std::iter;
 
+use derive_new::new;
 use kvd_plugin_api::{begin_write_out, write_out_pieces};
 
 /// Bytes per writeback request.
@@ -13,22 +14,17 @@ const PIECE: u64 = 1 << 20;
 const IN_FLIGHT_MAX: u64 = 16 * PIECE;
 
 /// A new file that is written sequentially. Nothing is durable before a sync.
+#[derive(new)]
 pub(super) struct WritebackFile {
     file: File,
+    #[new(default)]
     len: u64,
     /// The offset up to which writeback has started.
+    #[new(default)]
     out: u64,
 }
 
 impl WritebackFile {
-    pub(super) fn new(file: File) -> Self {
-        WritebackFile {
-            file,
-            len: 0,
-            out: 0,
-        }
-    }
-
     /// This many bytes were written.
     pub(super) fn len(&self) -> u64 {
         self.len

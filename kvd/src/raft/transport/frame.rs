@@ -13,6 +13,7 @@ use std::pin::Pin;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
+use derive_new::new;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::time::timeout;
 
@@ -112,25 +113,19 @@ pub(super) struct Frame {
 }
 
 /// Reads frames from a stream. Memory grows with the bytes received, never with a length field.
+#[derive(new)]
 pub(super) struct FrameReader<R> {
     io: R,
+    #[new(default)]
     buffer: BytesMut,
     /// The bytes of a partial frame at the last call of [`FrameReader::advances`].
+    #[new(default)]
     known: usize,
     /// Longest frame, header included.
     limit: usize,
 }
 
 impl<R: AsyncRead + Unpin> FrameReader<R> {
-    pub(super) fn new(io: R, limit: usize) -> Self {
-        FrameReader {
-            io,
-            buffer: BytesMut::new(),
-            known: 0,
-            limit,
-        }
-    }
-
     /// Changes the frame size limit.
     pub(super) fn set_limit(&mut self, limit: usize) {
         self.limit = limit;

@@ -1,5 +1,6 @@
 //! One blocked client, shared by its connection and the dispatcher.
 
+use derive_new::new;
 use kvd_core::command::data::blocking::{Blocking, came_too_late};
 use kvd_core::command::data::wait_queue::Queue;
 use kvd_core::keyspace::{Db, SlotUse};
@@ -13,6 +14,7 @@ use crate::server::proposed::{BatchError, Proposed};
 /// Checks a waiter's permissions against the node's current users.
 pub(crate) type Recheck = Box<dyn Fn() -> Result<(), Reply> + Send + Sync>;
 
+#[derive(new)]
 pub(crate) struct Waiter {
     pub(crate) command: Blocking,
     /// `None` if no shard could execute it.
@@ -21,6 +23,7 @@ pub(crate) struct Waiter {
     /// See [`Group::author`].
     author: Option<u64>,
     pub(super) recheck: Recheck,
+    #[new(value = "watch::Sender::new(State::Waiting)")]
     state: watch::Sender<State>,
 }
 
@@ -72,23 +75,6 @@ enum State {
 }
 
 impl Waiter {
-    pub(crate) fn new(
-        command: Blocking,
-        slot: Option<SlotUse>,
-        db: Db,
-        author: Option<u64>,
-        recheck: Recheck,
-    ) -> Self {
-        Waiter {
-            command,
-            slot,
-            db,
-            author,
-            recheck,
-            state: watch::Sender::new(State::Waiting),
-        }
-    }
-
     #[expect(clippy::disallowed_methods, reason = "the guard ends here")]
     pub(super) fn is_waiting(&self) -> bool {
         matches!(*self.state.borrow(), State::Waiting)

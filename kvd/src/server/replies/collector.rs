@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use derive_new::new;
 use kvd_core::command::{Call, ReplySink};
 use kvd_core::keyspace::View;
 use kvd_core::resp::{OutputBuffer, Protocol, Reply, refusal};
@@ -18,45 +19,32 @@ const AROUND_VALUE_BYTES: usize = 2 * OWN_BYTES;
 
 /// Collects the replies of reads on one view. Its methods return `None` for a reply that needs the
 /// spool, on a thread that must not block.
+#[derive(new)]
 pub(in crate::server) struct Collector<'a> {
     store: &'a Arc<ReplyStore>,
     reading: &'a Reading,
     protocol: Protocol,
     may_block: bool,
+    #[new(default)]
     has_refused_to_block: bool,
     /// The size of the replies so far.
+    #[new(default)]
     bytes: usize,
     /// What is left of the connection's own memory.
+    #[new(value = "OWN_BYTES")]
     own_bytes: usize,
     /// The reply that is being written.
+    #[new(default)]
     pieces: Pieces,
     /// The size of its largest value. A read holds a value whole, so a refusal would save no memory.
+    #[new(default)]
     value_bytes: usize,
     /// What it has leased beyond every limit, for the sake of that value.
+    #[new(default)]
     excess_bytes: usize,
 }
 
 impl<'a> Collector<'a> {
-    pub(in crate::server) fn new(
-        store: &'a Arc<ReplyStore>,
-        reading: &'a Reading,
-        protocol: Protocol,
-        may_block: bool,
-    ) -> Self {
-        Collector {
-            store,
-            reading,
-            protocol,
-            may_block,
-            has_refused_to_block: false,
-            bytes: 0,
-            own_bytes: OWN_BYTES,
-            pieces: Pieces::default(),
-            value_bytes: 0,
-            excess_bytes: 0,
-        }
-    }
-
     /// Whether to send the replies before the next read, so that a pipeline needs no spool.
     pub(in crate::server) fn is_full(&self) -> bool {
         self.bytes >= OWN_BYTES / 2 && self.bytes >= self.store.room().min(BATCH_BYTES_MAX)

@@ -9,6 +9,7 @@ mod transaction;
 
 use std::sync::Arc;
 
+use derive_new::new;
 use kvd_core::command::Spec;
 use kvd_core::command::session::effect::ReplyMode;
 use kvd_core::keyspace::Db;
@@ -26,67 +27,52 @@ use crate::access::Login;
 use crate::config::Values;
 
 /// A client's state without its socket.
+#[derive(new)]
 pub(crate) struct Session {
     /// A copy of the settings, refreshed whenever input arrives.
     pub(crate) settings: Arc<Values>,
     pub(crate) entry: Arc<ClientEntry>,
+    #[new(value = "Protocol::Resp2")]
     pub(crate) protocol: Protocol,
     /// A copy of the entry's login.
     pub(crate) login: Login,
     /// The client has used a Redis Cluster command, so it understands MOVED.
+    #[new(default)]
     pub(crate) cluster_aware: bool,
+    #[new(default)]
     pub(crate) readonly: bool,
     /// The client understands REDIRECT.
+    #[new(default)]
     pub(crate) redirectable: bool,
+    #[new(default)]
     pub(crate) monitor: Option<Monitor>,
+    #[new(default)]
     pub(crate) backup: Option<OpenBackup>,
+    #[new(default)]
     pub(crate) sync: SyncSettings,
     pub(crate) subscriptions: Subscriptions,
     pub(crate) tracker: Tracker,
     /// The log index of this connection's last write.
+    #[new(default)]
     pub(crate) last_write: u64,
+    #[new(default)]
     pub(crate) transaction: Option<Transaction>,
+    #[new(value = "ReplyMode::On")]
     pub(crate) reply_mode: ReplyMode,
+    #[new(default)]
     pub(crate) watched: Watched,
     /// The selected database.
+    #[new(value = "Db::FIRST")]
     pub(crate) db: Db,
     /// A feature level that the cluster is known to have.
+    #[new(value = "FIRST_LEVEL")]
     pub(crate) level: u16,
     /// No further request is executed, and the connection closes after the pending replies.
+    #[new(default)]
     pub(crate) closing: bool,
 }
 
 impl Session {
-    pub(crate) fn new(
-        entry: Arc<ClientEntry>,
-        settings: Arc<Values>,
-        login: Login,
-        subscriptions: Subscriptions,
-        tracker: Tracker,
-    ) -> Self {
-        Session {
-            settings,
-            login,
-            entry,
-            protocol: Protocol::Resp2,
-            cluster_aware: false,
-            readonly: false,
-            redirectable: false,
-            monitor: None,
-            backup: None,
-            sync: SyncSettings::default(),
-            subscriptions,
-            tracker,
-            last_write: 0,
-            transaction: None,
-            reply_mode: ReplyMode::On,
-            watched: Watched::new(),
-            db: Db::FIRST,
-            level: FIRST_LEVEL,
-            closing: false,
-        }
-    }
-
     /// The password of the node's own `default` user on this client's port.
     pub(crate) fn port_password<'a>(&self, settings: &'a Values) -> Option<&'a str> {
         match self.entry.is_sentinel {

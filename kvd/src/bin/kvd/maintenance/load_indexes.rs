@@ -1,5 +1,6 @@
 //! Creates the search indexes and aliases that a load finds missing. Existing ones stay as they are.
 
+use derive_new::new;
 use kvd_core::rdb::quoted;
 use kvd_core::resp::Reply;
 use kvd_core::search::{Recipe, create_args};
@@ -13,27 +14,20 @@ use crate::output::{printable, say};
 /// A reply, or the text of a refusal that repeating cannot change.
 type Outcome = std::result::Result<Reply, String>;
 
+#[derive(new)]
 pub(super) struct IndexLoader<'a> {
     cluster: &'a mut Cluster,
     node: &'a Endpoint,
     is_dry_run: bool,
+    #[new(default)]
     created: u64,
+    #[new(default)]
     existing: u64,
+    #[new(default)]
     left_out: u64,
 }
 
 impl<'a> IndexLoader<'a> {
-    pub(super) fn new(cluster: &'a mut Cluster, node: &'a Endpoint, is_dry_run: bool) -> Self {
-        IndexLoader {
-            cluster,
-            node,
-            is_dry_run,
-            created: 0,
-            existing: 0,
-            left_out: 0,
-        }
-    }
-
     /// Names each index and alias that the cluster refuses, and returns their number.
     pub(super) fn load(mut self, indexes: &[Recipe]) -> Result<u64> {
         let Some(first) = indexes.first() else {

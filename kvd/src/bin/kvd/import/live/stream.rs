@@ -6,6 +6,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use bytes::{Buf as _, Bytes};
+use derive_new::new;
 
 use super::commands::Commands;
 use super::cutover::Cutover;
@@ -66,27 +67,16 @@ impl Stream {
 }
 
 /// The data frames up to the next frame of another kind.
+#[derive(new)]
 pub(super) struct SnapshotReader<'a> {
     feed: &'a Feed,
     /// Runs while no data arrives, and may end the reading.
     on_idle: &'a mut dyn FnMut() -> std::result::Result<(), Stop>,
+    #[new(default)]
     data: Bytes,
     /// What has ended the data. It is the next snapshot if the connection broke.
+    #[new(default)]
     pub(super) end: Option<std::result::Result<Frame, Stop>>,
-}
-
-impl<'a> SnapshotReader<'a> {
-    pub(super) fn new(
-        feed: &'a Feed,
-        on_idle: &'a mut dyn FnMut() -> std::result::Result<(), Stop>,
-    ) -> Self {
-        SnapshotReader {
-            feed,
-            on_idle,
-            data: Bytes::new(),
-            end: None,
-        }
-    }
 }
 
 impl Read for SnapshotReader<'_> {
