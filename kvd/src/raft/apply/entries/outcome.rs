@@ -1,7 +1,7 @@
 //! What apply has done with an entry and its command batches.
 //!
 //! The peer protocol, [`Applied`] and `Written` have only lists of replies for this. No other file
-//! knows how a list encodes an outcome.
+//! decodes an outcome from such a list.
 
 use kvd_core::command::slots::{is_misplaced, misplaced};
 use kvd_core::resp::Reply;
