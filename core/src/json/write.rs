@@ -25,6 +25,8 @@ pub(crate) struct Writer<'a> {
     format: Format<'a>,
     bytes_max: usize,
     depth: usize,
+    /// The white space so far, if it is only counted.
+    omitted_bytes: Option<usize>,
 }
 
 impl<'a> Writer<'a> {
@@ -34,6 +36,15 @@ impl<'a> Writer<'a> {
             format,
             bytes_max,
             depth: 0,
+            omitted_bytes: None,
+        }
+    }
+
+    /// Only finds out whether the text fits. White space can make it far longer than its document.
+    pub(crate) fn measuring(format: Format<'a>, bytes_max: usize) -> Self {
+        Writer {
+            omitted_bytes: Some(0),
+            ..Writer::new(format, bytes_max)
         }
     }
 
@@ -74,7 +85,7 @@ impl<'a> Writer<'a> {
         self.sequence(*b"{}", members, |writer, (name, value)| {
             put_string(&mut writer.text, name);
             writer.text.push(b':');
-            writer.text.extend_from_slice(writer.format.space);
+            writer.white_space(writer.format.space);
             write(writer, value)
         })
     }
@@ -104,18 +115,25 @@ impl<'a> Writer<'a> {
     }
 
     fn line(&mut self) -> Result<(), TooLong> {
-        self.text.extend_from_slice(self.format.newline);
+        self.white_space(self.format.newline);
         if !self.format.indent.is_empty() {
             for _ in 0..self.depth {
-                self.text.extend_from_slice(self.format.indent);
+                self.white_space(self.format.indent);
                 self.check()?;
             }
         }
         self.check()
     }
 
+    fn white_space(&mut self, bytes: &[u8]) {
+        match &mut self.omitted_bytes {
+            Some(omitted) => *omitted += bytes.len(),
+            None => self.text.extend_from_slice(bytes),
+        }
+    }
+
     fn check(&self) -> Result<(), TooLong> {
-        if self.text.len() > self.bytes_max {
+        if self.text.len() + self.omitted_bytes.unwrap_or(0) > self.bytes_max {
             return Err(TooLong);
         }
         Ok(())

@@ -115,20 +115,29 @@ impl<'a> Query<'a> {
             }
             selections.push((str::from_utf8(at.text).unwrap_or_default(), matches));
         }
-        let write = |writer: &mut Writer<'_>, matches: Vec<&Value>| {
+        let write = |writer: &mut Writer<'_>, matches: &[&Value]| {
             if is_legacy {
                 writer.value(matches[0])
             } else {
-                writer.array(matches)
+                writer.array(matches.iter().copied())
             }
         };
-        let mut writer = Writer::new(self.format, call.room);
-        let written = match self.paths.len() {
-            1 => write(&mut writer, selections.remove(0).1),
-            _ => writer.object(selections, write),
+        let text = |mut writer: Writer<'_>| {
+            let members = selections.iter().map(|(name, all)| (*name, &all[..]));
+            let written = match self.paths.len() {
+                1 => write(&mut writer, &selections[0].1),
+                _ => writer.object(members, write),
+            };
+            written
+                .map(|()| writer.finish())
+                .map_err(|TooLong| too_long())
         };
-        written.map_err(|TooLong| too_long())?;
-        reply.bulk(&writer.finish()).map(|()| None)
+        if self.format != Format::default() {
+            text(Writer::measuring(self.format, call.room))?;
+        }
+        reply
+            .bulk(&text(Writer::new(self.format, call.room))?)
+            .map(|()| None)
     }
 }
 
