@@ -28,3 +28,4 @@ mod result_limit;
 pub mod search;
 pub mod shards;
 pub mod storage;
+pub mod work;

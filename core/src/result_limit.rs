@@ -7,6 +7,7 @@ use crate::keyspace::Txn;
 use crate::keyspace::collection::PAGE_BYTES;
 use crate::level::OPERATIONS_LEVEL;
 use crate::resp::{Reply, refusal};
+use crate::work::Work;
 
 /// The most elements that one command may generate, sort or store.
 pub(crate) const RESULT_ELEMENTS_MAX: u64 = 1 << 21;
@@ -14,7 +15,7 @@ pub(crate) const RESULT_ELEMENTS_MAX: u64 = 1 << 21;
 /// The most bytes of such elements, or of a copied collection.
 pub(crate) const RESULT_BYTES_MAX: u64 = 256 << 20;
 
-/// The most bytes of stored results in one log entry.
+/// The most bytes of stored results in one command batch; below level 11, in one log entry.
 const ENTRY_RESULT_BYTES_MAX: u64 = 512 << 20;
 
 /// Removing up to this many elements is an ordinary write.
@@ -54,11 +55,13 @@ impl ResultSize {
         Ok(())
     }
 
-    /// Counts a stored result against the entry's limit.
+    /// Counts a stored result against the batch's limit.
     pub(crate) fn charge(self, txn: &mut Txn<'_>) -> Result<(), Reply> {
         // Roughly what the trees add to an element.
         const ELEMENT_BYTES: u64 = 32;
-        if txn.count_derived(self.bytes + self.elements * ELEMENT_BYTES) > ENTRY_RESULT_BYTES_MAX {
+        let bytes = self.bytes + self.elements * ELEMENT_BYTES;
+        Work::Written.count(bytes as usize);
+        if txn.count_derived(bytes) > ENTRY_RESULT_BYTES_MAX {
             return refusal(format!(
                 "ERR results stored by one batch of writes exceed {ENTRY_RESULT_BYTES_MAX} bytes; send fewer at a time"
             ));

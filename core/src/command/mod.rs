@@ -17,6 +17,7 @@ use std::time::Duration;
 
 use crate::keyspace::{Db, Limits, Txn, View, What};
 use crate::resp::Reply;
+use crate::work::{self, Work};
 use crate::{keyspace, search, storage};
 
 mod args;
@@ -30,6 +31,7 @@ pub mod slots;
 pub mod table;
 #[cfg(test)]
 pub(crate) mod test_client;
+mod weight;
 
 pub use table::{TABLE, all, find};
 
@@ -50,6 +52,10 @@ pub use self::table::columns::has_block_option;
 pub use self::table::reference::reference;
 pub use self::table::renames::Renames;
 pub use self::table::spec::{Call, Flags, Group, Keys, Kind, REPLY_BYTES_MAX, Spec};
+pub use self::weight::is_light;
+
+/// A shorter reply counts as no work, so that the text of an error decides nothing.
+const COUNTED_REPLY_BYTES_MIN: usize = 4096;
 
 /// Why a command gave no ordinary reply.
 #[derive(Debug)]
@@ -193,7 +199,7 @@ pub fn run_read(spec: &Spec, call: &Call<'_>, view: &View<'_>) -> Result<Reply, 
         return Ok(args::wrong_arity(spec));
     }
     match contained(spec, || function(call, view)) {
-        Ok(reply) if reply.bytes() > call.room => Ok(too_long()),
+        Ok(reply) if count_reply(&reply) > call.room => Ok(too_long()),
         Ok(reply) | Err(Failure::Answer(reply)) => Ok(reply),
         Err(Failure::Engine(error)) => Err(error),
     }
@@ -232,13 +238,32 @@ pub fn run_get(
 ///
 /// When the row is a session command.
 pub fn run_write(spec: &Spec, call: &Call<'_>, txn: &mut Txn<'_>) -> Result<Reply, storage::Error> {
+    let (reply, units) = work::measure(|| execute(spec, call, txn));
+    // A local read may see what only this member has.
+    if !spec.has(Flags::LOCAL) {
+        txn.spend(units);
+    }
+    reply
+}
+
+/// Returns the size of `reply`, which stays in memory until its entry ends.
+fn count_reply(reply: &Reply) -> usize {
+    let bytes = reply.bytes();
+    if bytes >= COUNTED_REPLY_BYTES_MIN {
+        Work::Written.count(bytes);
+    }
+    bytes
+}
+
+#[inline]
+fn execute(spec: &Spec, call: &Call<'_>, txn: &mut Txn<'_>) -> Result<Reply, storage::Error> {
     let function = match spec.kind {
         Kind::Write(function) => function,
         Kind::Read(_) => {
             let view = txn.view();
             let reply = run_read(spec, call, &view)?;
             if txn.collects_events() {
-                for key in missed_keys(spec, call.args, &view) {
+                for key in work::uncounted(|| missed_keys(spec, call.args, &view)) {
                     txn.tell("keymiss", key);
                 }
             }
@@ -264,7 +289,7 @@ pub fn run_write(spec: &Spec, call: &Call<'_>, txn: &mut Txn<'_>) -> Result<Repl
         Ok(reply)
     };
     match contained(spec, run) {
-        Ok(reply) if reply.bytes() > call.room => {
+        Ok(reply) if count_reply(&reply) > call.room => {
             txn.rollback(savepoint);
             Ok(too_long())
         }

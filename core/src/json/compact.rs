@@ -11,6 +11,7 @@ use smallvec::SmallVec;
 use super::read::{ParseError, has_repeats, parse};
 use super::write::{put_characters, put_float};
 use super::{DEPTH_MAX, Excess, TEXT_BYTES_MAX, VALUES_MAX};
+use crate::work::uncounted;
 
 /// A decimal with this many digits is the shortest text of its float.
 const FLOAT_DIGITS_MAX: usize = 15;
@@ -25,7 +26,8 @@ const FLOAT_BYTES_MAX: usize = 64;
 pub(crate) fn compact(text: &[u8]) -> Result<Cow<'_, [u8]>, ParseError> {
     let compact = match scan(text) {
         Some(compact) => compact,
-        None => parse(text)?.to_text().into(),
+        // What the scan accepts is no replicated behaviour.
+        None => uncounted(|| parse(text))?.to_text().into(),
     };
     if compact.len() > TEXT_BYTES_MAX {
         return Err(Excess::Bytes.into());

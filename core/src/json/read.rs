@@ -5,6 +5,7 @@ use std::fmt;
 use serde::de::{self, DeserializeSeed, MapAccess, SeqAccess, Visitor};
 
 use super::{DEPTH_MAX, Excess, TEXT_BYTES_MAX, VALUES_MAX, Value};
+use crate::work::Work;
 
 /// Why a text is not a document. Syntax errors have a line and a column, as in Redis.
 #[derive(Debug, thiserror::Error)]
@@ -32,6 +33,7 @@ pub(crate) fn parse(text: &[u8]) -> Result<Value, ParseError> {
     if text.len() > TEXT_BYTES_MAX {
         return Err(Excess::Bytes.into());
     }
+    Work::Parsed.count(text.len());
     // One check of the whole text is faster than one for each string.
     match std::str::from_utf8(text) {
         Ok(text) => whole(serde_json::Deserializer::from_str(text)),

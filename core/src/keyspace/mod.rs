@@ -37,7 +37,7 @@ pub use live_size::{estimate_live_bytes, measure_live_bytes};
 pub use record::{Kind, RecordMeta, State, Version};
 pub use slots::{Ownership, Phase, SlotRange, SlotSet, SlotState, SlotUse, Verdict};
 pub use sweep::{Leftovers, Sweeper, sweep};
-pub use txn::{Changes, Event, Expire, Finished, LongSavepoint, Savepoint, Step, Txn};
+pub use txn::{Changes, Event, Expire, Finished, LongSavepoint, Room, Savepoint, Step, Txn};
 pub use view::{Lookups, View};
 
 use crate::storage;

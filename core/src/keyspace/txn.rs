@@ -7,6 +7,7 @@ mod keys;
 mod long_savepoint;
 mod pages;
 mod records;
+mod room;
 mod run;
 mod slots;
 
@@ -16,6 +17,7 @@ use bytes::Bytes;
 
 pub use self::long_savepoint::LongSavepoint;
 pub(super) use self::pages::ChangedPages;
+pub use self::room::Room;
 pub use self::run::Step;
 use super::databases::Space;
 use super::encoding::Place;
@@ -76,8 +78,9 @@ pub struct Txn<'a> {
     resumed_expiry: bool,
     /// The keys of indexed databases that were written since the indexes last followed.
     touched: Vec<(Db, Box<[u8]>)>,
-    /// See [`Self::limit_indexing`].
-    indexing_room: usize,
+    room: Room,
+    /// See [`Self::is_past_room`].
+    is_past_room: bool,
     /// The size limit at which the running command has failed, in bytes. The released
     /// `command::Failure` can carry only the error's text.
     pub(crate) exceeded_limit: Cell<Option<u64>>,
@@ -190,7 +193,8 @@ impl<'a> Txn<'a> {
             replica_ms: None,
             resumed_expiry: false,
             touched: Vec::new(),
-            indexing_room: usize::MAX,
+            room: Room::UNLIMITED,
+            is_past_room: false,
             exceeded_limit: Cell::new(None),
         }
     }
@@ -205,7 +209,7 @@ impl<'a> Txn<'a> {
         self.replicated_ms = self.replicated_ms.max(replicated_ms);
         self.seed = seed;
         self.derived_bytes = 0;
-        self.indexing_room = usize::MAX;
+        self.room = Room::UNLIMITED;
         self.release_savepoints();
     }
 
@@ -285,7 +289,8 @@ impl<'a> Txn<'a> {
         result
     }
 
-    /// Adds to the bytes that this entry's commands derive from other keys, and returns the total.
+    /// Adds to the bytes that commands derive from other keys, and returns the total of the batch.
+    /// Below level 11 that is the total of the entry.
     pub(crate) fn count_derived(&mut self, bytes: u64) -> u64 {
         self.derived_bytes = self.derived_bytes.saturating_add(bytes);
         self.derived_bytes

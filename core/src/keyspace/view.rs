@@ -18,6 +18,7 @@ use super::types::string::{append_to, visit_chunks};
 use super::{Databases, Db, Failure, KEY_BYTES_MAX, corruption, encoding, record};
 use crate::level::{FEATURE_LEVEL, Redis};
 use crate::storage::{self, Flow, Read, between, continue_if};
+use crate::work::Work;
 
 /// The lower bound of [`View::modified`] for absent keys, above any log index.
 pub(super) const ABSENT: u64 = 1 << 63;
@@ -452,6 +453,10 @@ impl<'a> View<'a> {
             &mut |bytes| {
                 result = record::decode(bytes).map(|(header, payload)| {
                     if self.live(&header) {
+                        // A collection counts when it is opened, which needs no read within a run.
+                        if !header.layout.structured {
+                            Work::Read.count(payload.len());
+                        }
                         Some(f(&header, payload))
                     } else {
                         None
@@ -477,6 +482,8 @@ impl<'a> View<'a> {
         for [gap, resume_at] in gaps.chain([[end, end]]) {
             if flow == Flow::Continue && from < gap.min(end) {
                 self.stored_records(from, gap.min(end), &mut |place, key, header, payload| {
+                    Work::Scanned.count(1);
+                    Work::Read.count(payload.len());
                     flow = out(place, key, header, payload, self.live(header));
                     flow
                 })?;

@@ -16,6 +16,7 @@ use super::schema::Schema;
 use crate::keyspace::collection::{put_sized, put_varint, sized, varint};
 use crate::keyspace::{CatalogHash, DATABASES, Failure, Txn, View};
 use crate::lock::Locked as _;
+use crate::work;
 
 const FORMAT: u64 = 1;
 
@@ -70,9 +71,9 @@ impl Catalog {
         }
         drop(cache);
         let unknown = || Failure::corrupt("the catalog of indexes has an unknown format");
-        Ok(Catalog::decode(&view.catalog()?)
-            .ok_or_else(unknown)?
-            .cache(hash))
+        // Other members may have it cached.
+        let decoded = work::uncounted(|| view.catalog().map(|bytes| Catalog::decode(&bytes)))?;
+        Ok(decoded.ok_or_else(unknown)?.cache(hash))
     }
 
     /// A copy to change and [`write`](Self::write).
@@ -181,4 +182,19 @@ fn put_list(out: &mut Vec<u8>, texts: &[Bytes]) {
 
 fn list<'b>(bytes: &'b [u8], at: &mut usize) -> Option<Vec<&'b [u8]>> {
     (0..varint(bytes, at)?).map(|_| sized(bytes, at)).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::command::test_client::TestClient;
+
+    #[test]
+    fn a_catalog_that_is_not_cached_counts_as_no_work() {
+        let mut client = TestClient::at_level(crate::level::WORK_LEVEL);
+        client.run("FT.CREATE cold ON JSON SCHEMA $.a[?(@.n>100)].t AS t TAG");
+        CACHE.locked().clear();
+        let (catalog, work) = client.transact(|txn| work::measure(|| Catalog::read(&txn.view())));
+        assert_eq!((catalog.unwrap().indexes.len(), work), (1, 0));
+    }
 }

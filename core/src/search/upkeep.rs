@@ -8,6 +8,7 @@ use super::content::Content;
 use super::document::{Document, Effort};
 use super::index::{IDS, Index};
 use crate::keyspace::{Failure, Txn, View};
+use crate::work::uncounted;
 
 /// The work of passing a record in a scan. A unit takes about a quarter of a microsecond.
 const RECORD_WORK: usize = 2;
@@ -27,11 +28,8 @@ const VISITS_PER_WORK: usize = 8;
 /// A step of a fill or of a deletion ends after this much work. Other writes wait for one step.
 const STEP_WORK: usize = 40_000;
 
-/// After this much work, an entry's further writes to documents wait for a later entry.
-pub const ENTRY_WORK: usize = 150_000;
-
-/// An entry removes no more expired keys after this much work. It exceeds [`ENTRY_WORK`], so that
-/// expiry keeps up.
+/// An entry removes no more expired keys after this much work. It exceeds what its commands may do,
+/// so that expiry keeps up.
 const EXPIRY_WORK: usize = 200_000;
 
 /// The most documents that a fill takes from one scan, and a deletion from its index.
@@ -58,7 +56,7 @@ fn follow_touched(txn: &mut Txn<'_>) -> Result<usize, Failure> {
         txn.in_database(of_database[0].0, |txn| {
             for definition in &Catalog::read(&txn.view())?.indexes {
                 let keys = of_database.iter().map(|(_, key)| &key[..]);
-                work += reconcile(txn, definition, keys)?;
+                work += uncounted(|| reconcile(txn, definition, keys))?;
             }
             Ok::<_, Failure>(())
         })?;
@@ -224,7 +222,7 @@ pub(super) fn fill(txn: &mut Txn<'_>, definition: &mut Definition) -> Result<(),
                 break;
             }
             last_cursor = Some(at);
-            work += reconcile_key(&mut index, definition, &view, &key)?;
+            work += uncounted(|| reconcile_key(&mut index, definition, &view, &key))?;
         }
     }
     index.counters.fill_cursor = cursor.unwrap_or(0);

@@ -63,10 +63,6 @@ impl<S: Service> Host for Adapter<S> {
         self.0.as_node()?.hang()
     }
 
-    fn has_indexes(&self) -> bool {
-        self.0.as_node().is_some_and(Node::has_indexes)
-    }
-
     fn parts(&self) -> HostParts {
         let node = self.0.as_node();
         HostParts {

@@ -230,11 +230,6 @@ impl Node {
         })
     }
 
-    /// Whether a database may have a search index.
-    pub(crate) fn has_indexes(&self) -> bool {
-        (self.lifecycle.core()).is_some_and(|core| core.machine.has_indexes())
-    }
-
     /// Raft's runtime, if this node is the leader.
     pub fn leading_runtime(&self) -> Option<tokio::runtime::Handle> {
         let core = self.lifecycle.core()?;

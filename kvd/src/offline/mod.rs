@@ -135,8 +135,14 @@ impl StoppedNode {
     }
 
     fn apply(&mut self, entries: &[Entry]) -> Result<(), Error> {
-        self.executor.apply(entries.iter())?;
-        Ok(self.store.store_all()?)
+        let mut entries = entries.iter();
+        loop {
+            self.executor.apply_some(&mut entries)?;
+            self.store.store_all()?;
+            if entries.len() == 0 {
+                return Ok(());
+            }
+        }
     }
 
     /// Flushes only when the store's budget requires it.
@@ -151,7 +157,7 @@ impl StoppedNode {
                 }
                 fits
             });
-            rest = &rest[self.executor.apply(some)?.len()..];
+            rest = &rest[self.executor.apply_some(some)?.len()..];
             self.store.tidy();
             let counters = self.store.counters();
             if counters.unflushed.bytes > counters.unflushed_bytes_max {

@@ -150,6 +150,7 @@ impl GroupBuilder {
             author: None,
             caller: None,
             grant: None,
+            is_heavy: false,
             origin: 0,
             sequence: 0,
             precondition_count: self.precondition_count,
@@ -180,6 +181,8 @@ pub struct Group {
     /// The fingerprint of the user as the client's node knew it. The leader refuses the batch if it
     /// has no such user.
     pub(crate) grant: Option<u64>,
+    /// Apply has deferred it, or earlier commands of its client. Neither logged nor forwarded.
+    pub(crate) is_heavy: bool,
     /// The node that a client gave the batch to; 0 for none.
     pub origin: NodeId,
     /// The batch's sequence number, unique within one run of the origin node.
@@ -331,6 +334,7 @@ impl Group {
             author,
             caller,
             grant,
+            is_heavy: false,
             origin,
             sequence,
             precondition_count,

@@ -52,9 +52,6 @@ pub trait Host: Send + Sync + 'static {
     fn publish(&self, message: Message) -> usize;
     /// Whether point reads may run on an I/O thread.
     fn reads_are_fast(&self) -> bool;
-    /// Whether a database may have a search index, which makes writes of documents costly. Never below
-    /// the feature level of indexes.
-    fn has_indexes(&self) -> bool;
     /// The Raft runtime, while this node is the leader. A lone writer's connection moves there.
     fn leading_runtime(&self) -> Option<tokio::runtime::Handle>;
     /// Sizes that are checked before a command enters the log.
@@ -219,7 +216,6 @@ impl Host for Node {
         fn audience() -> &Audience;
         fn publish(message: Message) -> usize;
         fn reads_are_fast() -> bool;
-        fn has_indexes() -> bool;
         fn leading_runtime() -> Option<tokio::runtime::Handle>;
         fn limits() -> ConfigLimits;
         fn status() -> Status;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use derive_new::new;
 use kvd_core::command::{self, Flags};
 use kvd_core::keyspace::Db;
-use kvd_core::level::DATA_TYPES_LEVEL;
+use kvd_core::level::{DATA_TYPES_LEVEL, DOCUMENTS_LEVEL};
 use kvd_core::resp::Reply;
 
 use super::blocked::BlockedClients;
@@ -20,7 +20,10 @@ use crate::raft::entry::{Group, GroupBuilder, Rule};
 /// Whether apply may execute only the first requests of a batch; see `apply::entries::deferral`.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Division {
-    Allowed,
+    /// See [`Group::is_heavy`].
+    Allowed {
+        is_heavy: bool,
+    },
     Forbidden,
 }
 
@@ -58,8 +61,9 @@ impl Writer {
             .await
         {
             Err(BatchError::UserChanged) => {
-                let retried = self.retry_with_current_user(session, requests.collect(), watched);
-                Ok((Extent::Whole, Box::pin(retried).await?))
+                let retried =
+                    self.retry_with_current_user(session, division, requests.collect(), watched);
+                Box::pin(retried).await
             }
             result => result,
         }
@@ -70,9 +74,10 @@ impl Writer {
     async fn retry_with_current_user(
         &self,
         session: &mut Session,
+        division: Division,
         requests: Vec<&Request>,
         watched: &Watched,
-    ) -> Result<Vec<Reply>, BatchError> {
+    ) -> Result<(Extent, Vec<Reply>), BatchError> {
         self.host.ensure(Condition::UsersConfirmed).await?;
         session.refresh_login();
         let (mut allowed, mut denials) = (Vec::new(), Vec::new());
@@ -82,17 +87,11 @@ impl Writer {
             denials.push(denial);
         }
         let replies = match allowed.is_empty() {
-            true => Vec::new(),
+            true => (Extent::Whole, Vec::new()),
             false => {
-                self.propose_once(
-                    session,
-                    Division::Forbidden,
-                    allowed.into_iter(),
-                    watched,
-                    None,
-                )
-                .await?
-                .1
+                let allowed = allowed.into_iter();
+                self.propose_once(session, division, allowed, watched, None)
+                    .await?
             }
         };
         Ok(interleave(denials, replies))
@@ -110,9 +109,11 @@ impl Writer {
         group.grant = grant;
         group.author = session.tracker.author();
         group.caller = session.script_caller(requests.clone());
+        group.is_heavy = division == Division::Allowed { is_heavy: true };
         // A tracking client's scripts add a reply, which only its place distinguishes from a command's.
-        if division == Division::Allowed
-            && self.host.has_indexes()
+        if division != Division::Forbidden
+            && group.len() > 1
+            && self.host.feature_level() >= DOCUMENTS_LEVEL
             && (group.author.is_none() || !has_scripts([&group]))
         {
             group.set_divisible();
@@ -164,18 +165,21 @@ impl Writer {
     pub(super) async fn retry_without_growth(
         &self,
         session: &mut Session,
+        division: Division,
         requests: &[Request],
         refusal: &Reply,
-    ) -> Vec<Reply> {
+    ) -> (Extent, Vec<Reply>) {
         fn is_allowed(request: &&Request) -> bool {
             !request.spec.has(Flags::DENYOOM)
         }
         let allowed = requests.iter().filter(is_allowed);
         let retried = match allowed.clone().count() {
-            0 => Vec::new(),
+            0 => (Extent::Whole, Vec::new()),
             count => {
-                let proposed = self.propose(session, allowed, &Watched::new()).await;
-                proposed.unwrap_or_else(|error| vec![error.into_reply(); count])
+                let proposed = self
+                    .propose_as(session, division, allowed, &Watched::new())
+                    .await;
+                proposed.unwrap_or_else(|error| (Extent::Whole, vec![error.into_reply(); count]))
             }
         };
         let refused = |request| (!is_allowed(&request)).then(|| refusal.clone());
@@ -184,10 +188,16 @@ impl Writer {
 }
 
 /// Fills the gaps between the `known` replies with those of the commands that were `executed`.
-fn interleave(known: impl IntoIterator<Item = Option<Reply>>, executed: Vec<Reply>) -> Vec<Reply> {
+/// Ends before the first command that was deferred.
+fn interleave(
+    known: impl IntoIterator<Item = Option<Reply>>,
+    (extent, executed): (Extent, Vec<Reply>),
+) -> (Extent, Vec<Reply>) {
     let mut executed = executed.into_iter();
-    let reply = |known: Option<Reply>| known.or_else(|| executed.next()).unwrap_or_else(internal);
-    known.into_iter().map(reply).collect()
+    let missing = || matches!(extent, Extent::Whole).then(internal);
+    let reply = |known: Option<Reply>| known.or_else(|| executed.next()).or_else(missing);
+    let replies = known.into_iter().map_while(reply).collect();
+    (extent, replies)
 }
 
 /// Builds a command batch. Also returns the positions of the SELECT commands that it inserted.
@@ -220,4 +230,17 @@ fn encode<'r>(
     let mut group = builder.finish();
     group.db = first_db;
     (group, selects)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_retry_that_is_cut_short_answers_only_the_commands_before_the_cut() {
+        let known = || Some(Reply::Ok);
+        let executed = (Extent::Part, vec![Reply::Integer(1)]);
+        let (_, replies) = interleave([known(), None, known(), None, known()], executed);
+        assert_eq!(replies, [Reply::Ok, Reply::Integer(1), Reply::Ok]);
+    }
 }

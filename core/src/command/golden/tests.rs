@@ -5,9 +5,10 @@ use std::sync::Arc;
 use super::*;
 use crate::command::test_client::TestClient;
 use crate::command::{self, Action, Call, Effect, Kind, Spec, TABLE};
-use crate::keyspace::{Db, Limits, Txn, View};
+use crate::keyspace::{Db, Limits, Room, Txn, View};
 use crate::storage::fixtures::mark;
 use crate::storage::{MemoryEngine, Read, Store};
+use crate::work::ENTRY_WORK;
 
 /// The clock at the start of a script, in milliseconds since the Unix epoch.
 const START_MS: u64 = 1_700_000_000_000;
@@ -109,6 +110,55 @@ fn run_in_one_transaction(script: &Script) -> Script {
         let call = Call::new(&args, SEED);
         command::run_write(spec, &call, &mut txn).expect("memory is readable")
     })
+}
+
+/// The room after each command, on a member that has subscribers and flushes after every command, or
+/// on one that does neither.
+fn rooms(script: &Script, is_eager: bool) -> Vec<Room> {
+    let (mut commands, mut now_ms) = (Vec::new(), START_MS);
+    script.run(&mut |step| {
+        match step {
+            Step::Advance(duration) => now_ms += duration.as_millis() as u64,
+            Step::Command(args) => commands.push((now_ms, args.to_vec())),
+        }
+        Reply::Ok
+    });
+    let store = Store::new(Arc::new(MemoryEngine::new()));
+    let (mut rooms, mut index, mut db) = (Vec::new(), 0, Db::FIRST);
+    for memtable in commands.chunks(if is_eager { 1 } else { usize::MAX }) {
+        let base = store.read().unwrap();
+        let mut txn = begin(&base, index, memtable[0].0);
+        txn.select(db);
+        if is_eager {
+            txn.note_events();
+        }
+        for (now_ms, args) in memtable {
+            index += 1;
+            txn.begin_entry(index, *now_ms, SEED);
+            txn.limit_work();
+            let args = arguments(args);
+            if let Ok(spec) = prepared(&args) {
+                command::run_write(spec, &Call::new(&args, SEED), &mut txn).unwrap();
+            }
+            rooms.push(txn.room());
+        }
+        db = txn.db();
+        let changes = txn.finish();
+        drop(base);
+        store.write(changes.layer, &mark(index)).unwrap();
+    }
+    rooms
+}
+
+#[test]
+fn members_count_the_same_work_whatever_their_memtables_and_subscribers() {
+    let mut counted = 0;
+    for script in scripts().iter().filter(|script| !script.live) {
+        let eager = rooms(script, true);
+        assert_eq!(eager, rooms(script, false), "{}", script.name);
+        counted += eager.iter().filter(|room| room.any < ENTRY_WORK).count();
+    }
+    assert!(counted > 1000, "{counted}");
 }
 
 fn scripts() -> Vec<Script> {

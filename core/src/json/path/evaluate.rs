@@ -8,6 +8,7 @@ use super::syntax::{
     Comparison, Condition, MATCHES_MAX, Operand, PathError, Selector, Step, WORK_MAX,
 };
 use crate::json::Value;
+use crate::work::Work;
 
 /// Reading this many bytes counts as much as visiting a value.
 const BYTES_PER_VISIT: usize = 16;
@@ -32,6 +33,7 @@ impl Evaluator {
 
     /// Counts visits of values.
     pub(crate) fn spend(&mut self, visits: usize) -> Result<(), PathError> {
+        Work::Visited.count(visits.min(WORK_MAX));
         self.work = self.work.saturating_add(visits);
         if self.work > WORK_MAX {
             return Err(PathError::TooMuchWork);
@@ -146,10 +148,18 @@ impl Evaluator {
         members: &'a [(String, Value)],
         name: &str,
     ) -> Result<Option<&'a Value>, PathError> {
+        Ok(self.position(members, name)?.map(|at| &members[at].1))
+    }
+
+    pub(super) fn position(
+        &mut self,
+        members: &[(String, Value)],
+        name: &str,
+    ) -> Result<Option<usize>, PathError> {
         let at = members.iter().position(|(known, _)| known == name);
         let compared = at.map_or(members.len(), |at| at + 1);
         self.spend(compared.saturating_mul(1 + name.len() / (4 * BYTES_PER_VISIT)))?;
-        Ok(at.map(|at| &members[at].1))
+        Ok(at)
     }
 
     fn holds(
@@ -254,7 +264,7 @@ impl Evaluator {
 }
 
 /// An index that counts from the start. It may be out of range on either side.
-fn from_start(index: i64, len: usize) -> i64 {
+pub(super) fn from_start(index: i64, len: usize) -> i64 {
     if index < 0 { index + len as i64 } else { index }
 }
 

@@ -32,6 +32,7 @@ pub(crate) use self::scan::Row;
 use super::record::{FieldDeadlines, Header, Kind, Layout};
 use super::source::Source;
 use super::{Failure, View};
+use crate::work::Work;
 
 /// The maximum size of a page or of a collection's record.
 pub const ENGINE_VALUE_BYTES: u64 = 32 << 10;
@@ -129,6 +130,12 @@ impl<'a> View<'a> {
         key: &[u8],
         kinds: &[Kind],
     ) -> Result<Collection<'a>, Failure> {
+        let collection = self.open(key, kinds)?;
+        Work::Read.count(collection.roots.iter().map(|root| root.page.len()).sum());
+        Ok(collection)
+    }
+
+    fn open(&self, key: &[u8], kinds: &[Kind]) -> Result<Collection<'a>, Failure> {
         if let Some(edit) = self.source().resume(key) {
             return match kinds.contains(&edit.kind) {
                 true => Ok(edit.resume(self.source())),

@@ -14,6 +14,7 @@ use super::page::{self, Field, INLINE_BYTES_MAX, PREFIX_BYTES, damaged};
 use crate::keyspace::source::Source;
 use crate::keyspace::{Failure, encoding};
 use crate::storage::{Read, SharedValue};
+use crate::work::Work;
 
 /// The size of a full overflow page. With its key it stays below a power of two.
 const OVERFLOW_BYTES: usize = super::ENGINE_VALUE_BYTES as usize - 64;
@@ -90,10 +91,12 @@ impl<'a> Pager<'a> {
     }
 
     fn read(&self, number: u64) -> Result<Page<'_>, Failure> {
-        match self.dirty.get(&number) {
-            Some(page) => page.as_deref().map(Page::Borrowed).ok_or_else(damaged),
-            None => self.stored(number),
-        }
+        let page = match self.dirty.get(&number) {
+            Some(page) => Page::Borrowed(page.as_deref().ok_or_else(damaged)?),
+            None => self.stored(number)?,
+        };
+        Work::Read.count(page.len());
+        Ok(page)
     }
 
     /// A page as it was before this command.
@@ -151,6 +154,7 @@ impl<'a> Pager<'a> {
         };
         check_height(parent, &page)?;
         self.subtract(page.len())?;
+        Work::Edited.count(page.len());
         Ok((page, dirty))
     }
 
@@ -165,6 +169,7 @@ impl<'a> Pager<'a> {
     }
 
     pub(super) fn allocate(&mut self) -> u64 {
+        Work::Written.count(page::PAGE_BYTES);
         self.next += 1;
         self.next - 1
     }
@@ -188,6 +193,7 @@ impl<'a> Pager<'a> {
         if bytes.len() <= INLINE_BYTES_MAX {
             return page::put_sized(out, bytes);
         }
+        Work::Written.count(bytes.len());
         page::put_varint(out, bytes.len() as u64);
         out.extend_from_slice(&bytes[..PREFIX_BYTES]);
         page::put_varint(out, self.next);
@@ -246,6 +252,7 @@ impl<'a> Pager<'a> {
         }
         let page = self.source.share(&encoding::page_key(id, number));
         page.filter(|page| page.len() == len)
+            .inspect(|_| Work::Read.count(len))
     }
 
     fn read_overflow(&self, field: Field<'_>) -> Result<Vec<u8>, Failure> {

@@ -11,6 +11,7 @@ use super::search::Target;
 use super::{Collection, Entry, Tree};
 use crate::keyspace::Failure;
 use crate::storage::SharedValue;
+use crate::work::Work;
 
 /// A scan of a tree. [`Self::next_row`] lends each entry, and the iterator copies it.
 pub(crate) struct Entries<'c> {
@@ -160,6 +161,7 @@ impl<'c> Entries<'c> {
             entries - rank
         };
         self.left_in_leaf = in_leaf.min(self.left);
+        Work::Scanned.count(self.left_in_leaf as usize);
         if self.prefetches {
             let cells = page::cells(&self.leaf.page)?;
             let coming = cells.iter().skip(rank as usize);

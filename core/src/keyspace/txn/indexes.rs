@@ -42,22 +42,6 @@ impl Txn<'_> {
         std::mem::take(&mut self.touched)
     }
 
-    /// Gives the rest of the entry room for this much indexing work. A rollback returns none of it.
-    #[doc(hidden)]
-    pub fn limit_indexing(&mut self, work: usize) {
-        self.indexing_room = work;
-    }
-
-    #[inline]
-    #[doc(hidden)]
-    pub fn has_indexing_room(&self) -> bool {
-        self.indexing_room > 0
-    }
-
-    pub(crate) fn count_indexing(&mut self, work: usize) {
-        self.indexing_room = self.indexing_room.saturating_sub(work);
-    }
-
     /// A number that no index has had.
     pub(crate) fn new_index_number(&mut self) -> u64 {
         self.new_collection_id()

@@ -9,6 +9,7 @@ use crate::keyspace::encoding::{self, Place};
 use crate::keyspace::record::{Header, Kind, Layout};
 use crate::keyspace::{Db, Failure, What};
 use crate::storage::{Flow, Read, between};
+use crate::work::Work;
 
 impl Txn<'_> {
     /// Sets `key` to a string, replacing a value of any type.
@@ -39,6 +40,7 @@ impl Txn<'_> {
     ) -> Result<(), Failure> {
         self.check(What::Key, key.len())?;
         self.check(What::Value, value.len())?;
+        Work::Written.count(value.len());
         let place = Place::of(key);
         let old = match expire {
             Expire::At(at) if at <= self.replicated_ms => self.old(place, key)?,
@@ -74,6 +76,8 @@ impl Txn<'_> {
     pub fn delete(&mut self, key: &[u8]) -> Result<bool, Failure> {
         let place = Place::of(key);
         let old = self.old(place, key)?;
+        let flat = old.filter(|old| !old.layout.structured);
+        Work::Read.count(flat.map_or(0, |old| old.meta.payload_len));
         self.remove(place, key, old);
         Ok(old.is_some_and(|old| !old.due(self.replicated_ms)))
     }

@@ -11,6 +11,7 @@ use crate::keyspace::encoding::{self, Place};
 use crate::keyspace::record::{self, Header, Kind, Layout, Row};
 use crate::keyspace::{Failure, KEY_BYTES_MAX, What};
 use crate::storage::Read;
+use crate::work::Work;
 
 /// The contents of a new record.
 #[derive(Clone, Copy)]
@@ -150,7 +151,10 @@ impl Txn<'_> {
         let found = self.stored(Place::of(key), key, |header, payload| {
             (!header.due(self.replicated_ms)).then(|| (header, payload.to_vec()))
         })?;
-        Ok(found.flatten())
+        // The caller writes the copy.
+        Ok(found
+            .flatten()
+            .inspect(|(_, payload)| Work::Written.count(payload.len())))
     }
 
     /// Writes a record over `old`. An expiry in the past removes `old` instead.

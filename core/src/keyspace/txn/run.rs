@@ -48,7 +48,7 @@ impl Txn<'_> {
         key: &[u8],
         mut step: impl FnMut(&mut Self) -> Result<Step, E>,
     ) -> Result<bool, E> {
-        let (start, version) = (self.savepoint(), self.version);
+        let (start, version, room) = (self.savepoint(), self.version, self.room);
         self.pages.run = Some(Run {
             key: key.into(),
             parked: Mutex::default(),
@@ -68,6 +68,7 @@ impl Txn<'_> {
         if !is_whole {
             self.rollback(start);
             self.version = version;
+            self.room = room;
         } else if run.is_pending {
             let mut edit = run.resume(key).expect("checked after each step");
             edit.changed = true;

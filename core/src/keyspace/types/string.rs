@@ -12,6 +12,7 @@ use bytes::{Buf, BufMut};
 use crate::keyspace::collection::{Collection, Entry, Tree, damaged};
 use crate::keyspace::{Expire, Failure, Kind, Txn, View, What};
 use crate::level::DATA_TYPES_LEVEL;
+use crate::work::Work;
 
 /// A partial write leaves a string of up to this length flat.
 const FLAT_BYTES_MAX: usize = 4096;
@@ -178,7 +179,9 @@ pub(crate) fn visit_chunks(
                 Some(within) => &bytes[within..],
                 None => &ZEROS[..ZEROS.len().min(start - at)],
             };
-            if out(&piece[..piece.len().min(end - at)]).is_break() {
+            let wanted = &piece[..piece.len().min(end - at)];
+            Work::Read.count(wanted.len());
+            if out(wanted).is_break() {
                 return Ok(());
             }
             at += piece.len();

@@ -6,6 +6,8 @@
 //! request, with the term that the leader must still lead. Without a leader that is in contact,
 //! batches are held for a bounded time (see `deadlines`).
 //!
+//! Light batches pass those that apply has deferred (see `heavy`).
+//!
 //! Scripts run before the append (see `scripts`), possibly while the previous entry commits (see
 //! `pipeline`).
 //!
@@ -15,8 +17,10 @@
 
 mod deadlines;
 mod forward;
+mod heavy;
 mod linger;
 mod pipeline;
+mod queue;
 mod runner;
 mod scripts;
 
@@ -26,19 +30,19 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use derive_new::new;
-use kvd_core::command::data::search::{self, INDEXED_BYTES_MAX};
 use kvd_core::lock::Locked as _;
+use kvd_core::planted;
 use kvd_core::resp::Reply;
-use kvd_core::{command, planted};
 use openraft::errors::ClientWriteError;
 use openraft::raft::ClientWriteResult;
 use openraft::vote::leader_id_std::CommittedLeaderId;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, oneshot};
-use tokio::time::{Instant, sleep, sleep_until};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use self::deadlines::{InFlight, Parked};
 use self::forward::Leader;
 pub(super) use self::forward::Origins;
+use self::heavy::HeavyBatches;
 use self::linger::Linger;
 use self::pipeline::{Pipeline, Predecessors};
 pub(super) use self::runner::ScriptRunner;
@@ -50,7 +54,7 @@ use super::setup::NodeMetrics;
 use super::time::Timekeeper;
 use crate::access::Access;
 use crate::raft::apply::entries::batch::resets_time;
-use crate::raft::apply::entries::outcome::{AppliedBatch, BatchOutcome, EntryOutcome};
+use crate::raft::apply::entries::outcome::{AppliedBatch, EntryOutcome};
 use crate::raft::entry::{Group, GroupBuilder, Stamp};
 use crate::raft::{Proposal, ReplySlot, TypeConfig, entry};
 use crate::{env, outcome};
@@ -174,6 +178,8 @@ pub(super) struct Proposer {
     script_clock: ScriptClock,
     #[new(default)]
     pipeline: Pipeline,
+    #[new(default)]
+    heavy: Arc<HeavyBatches>,
 }
 
 /// Batches of one entry, as long as their outcome is not known.
@@ -217,95 +223,23 @@ impl Proposer {
         }
     }
 
-    fn push(&self, job: Job) {
-        let waiting = {
-            let mut queue = self.queue.locked();
-            drop_given_up(&mut queue);
-            queue.push_back(job);
-            queue.len()
-        };
-        self.lingering.pushed(waiting);
-        self.wake.notify_one();
-    }
-
     /// Waits briefly for expected batches.
     async fn linger(&self) {
         let waiting = || self.queue.locked().len();
         let unanswered = self.unanswered.load(Ordering::Relaxed);
         self.lingering.wait(waiting, unanswered).await;
     }
-
-    fn push_back_to_front(&self, jobs: Vec<Job>) {
-        let mut queue = self.queue.locked();
-        for job in jobs.into_iter().rev() {
-            queue.push_front(job);
-        }
-    }
-
-    /// Takes the batches that fit into one entry.
-    fn take(&self) -> Vec<Job> {
-        let mut queue = self.queue.locked();
-        let (mut commands, mut bytes, mut taken) = (0, 0, Vec::new());
-        let (has_indexes, mut indexed) = (self.core.machine.has_indexes(), 0);
-        while let Some(job) = {
-            drop_given_up(&mut queue);
-            queue.front()
-        } {
-            commands += job.group.len();
-            bytes += job.group.bytes();
-            if has_indexes {
-                indexed += indexed_bytes(&job.group);
-            }
-            let is_full = commands > ENTRY_COMMANDS_MAX
-                || bytes > ENTRY_BYTES_MAX
-                || indexed > INDEXED_BYTES_MAX;
-            if is_full && !taken.is_empty() {
-                break;
-            }
-            taken.extend(queue.pop_front());
-        }
-        taken
-    }
-
-    fn is_empty(&self) -> bool {
-        self.queue.locked().is_empty()
-    }
-
-    /// Removes and finishes the queued batches for which `outcome` has one.
-    fn finish_queued(&self, mut outcome: impl FnMut(&mut Job) -> Option<Outcome>) {
-        let mut queue = self.queue.locked();
-        for mut job in std::mem::take(&mut *queue) {
-            match outcome(&mut job) {
-                Some(outcome) => job.finish(outcome),
-                None => queue.push_back(job),
-            }
-        }
-    }
-}
-
-/// The bytes of a batch that an index may have to process.
-fn indexed_bytes(group: &Group) -> usize {
-    let (mut args, mut commands, mut bytes) = (Vec::new(), group.commands(), 0);
-    while let Ok(true) = commands.next_into(&mut args) {
-        if let Ok(spec) = command::lookup(&args) {
-            let request_bytes = args.iter().map(|arg| arg.len() + 8).sum();
-            bytes += search::indexed_bytes(spec, args.len(), request_bytes);
-        }
-    }
-    bytes
-}
-
-/// Drops batches at the front whose clients have gone, so that they do not take effect much later.
-fn drop_given_up(queue: &mut VecDeque<Job>) {
-    while queue.pop_front_if(|job| job.done.is_closed()).is_some() {}
 }
 
 impl Proposer {
     /// Proposes a client's batch and waits for its outcome, for a bounded time.
     pub(super) async fn propose(self: &Arc<Self>, group: Group) -> Result<AppliedBatch, Reply> {
         let (job, outcome) = Job::new(group, self.core.settings.hold);
-        match self.core.vitals.sidelined().map(|_| self.core.leadership()) {
-            // The queue's task may be blocked with the Raft thread.
+        // The queue's task may be blocked with the Raft thread. A heavy batch may wait long on the
+        // leader, so it must not hold a permit or a response that light ones need.
+        let goes_alone =
+            self.core.vitals.sidelined().is_some() || job.group.is_heavy && self.core.has_leader();
+        match goes_alone.then(|| self.core.leadership()) {
             Some(Leadership::Other { term, id, member }) => {
                 env::spawn(self.forward_alone(Arc::new(Leader { term, id, member }), job));
             }
@@ -357,6 +291,10 @@ impl Proposer {
                 false => Leadership::Nobody,
             };
             match leader {
+                Leadership::Mine { .. } if self.is_paced() => {
+                    // An entry that is lost with the leadership wakes nothing.
+                    drop(timeout(RETRY_AFTER, self.wake.notified()).await);
+                }
                 Leadership::Mine { term } => {
                     if let Some(permit) = self.early_permit(term) {
                         if self.append(term, permit).await.is_none() {
@@ -386,7 +324,7 @@ impl Proposer {
                         _ = leadership.changed() => continue,
                         permit = acquire(&self.forwards) => permit,
                     };
-                    let jobs = self.take();
+                    let jobs = self.take(usize::MAX);
                     let (forwarded, own): (Vec<_>, Vec<_>) =
                         jobs.into_iter().partition(|job| job.term.is_some());
                     refuse(forwarded);
@@ -498,6 +436,8 @@ impl Proposer {
             permit.entry,
             permit.uncommitted.expect("scripts wait for it"),
         );
+        let has_heavy = jobs.iter().any(|job| job.group.is_heavy);
+        let heavy = has_heavy.then(|| self.heavy.begin_entry());
         let unanswered = Unanswered::new(&self.unanswered, jobs.len());
         let (uncommitted, deadline) = (
             Arc::new(uncommitted),
@@ -517,13 +457,7 @@ impl Proposer {
                 }
                 Ok((index, EntryOutcome::Applied(batches))) => {
                     this.publisher.publish_all(messages);
-                    for (job, replies) in jobs.into_iter().zip(batches) {
-                        let applied = AppliedBatch::decode(index, replies, &job.group);
-                        match applied.outcome {
-                            BatchOutcome::Deferred => this.defer(job),
-                            _ => job.finish(Outcome::Done(applied)),
-                        }
-                    }
+                    this.settle_entry(index, jobs, batches, heavy);
                 }
                 Err(ClientWriteError::ForwardToLeader(_)) => this.try_again(jobs),
                 Err(_) if planted!("sent_again") => this.try_again(jobs),
@@ -548,19 +482,6 @@ impl Proposer {
                 .await,
         );
         Some(())
-    }
-
-    /// Puts back a batch that apply has deferred, before all younger ones so that it cannot starve.
-    fn defer(&self, job: Job) {
-        if job.shares_response {
-            return job.finish(Outcome::SendAlone);
-        }
-        let mut queue = self.queue.locked();
-        let older = queue.iter().take_while(|other| other.since <= job.since);
-        let place = older.count();
-        queue.insert(place, job);
-        drop(queue);
-        self.wake.notify_one();
     }
 
     /// Puts back batches that were refused before they were appended.

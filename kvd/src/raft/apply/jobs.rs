@@ -26,7 +26,8 @@ pub(super) enum ApplyJob {
     Apply {
         batch: Vec<EntryResponder<TypeConfig>>,
         since: Instant,
-        done: oneshot::Sender<io::Result<()>>,
+        /// Gets the entries that are left.
+        done: oneshot::Sender<io::Result<Vec<EntryResponder<TypeConfig>>>>,
     },
     /// The contents were replaced.
     Reload {
@@ -59,23 +60,17 @@ pub(super) fn run(
     flusher: &Flusher,
     observer: &dyn Observer,
 ) -> bool {
-    let fail = |error: String, done: oneshot::Sender<io::Result<()>>| {
-        observer.stopped(exit_code::IO, &error);
-        // The Raft task that waited for the result may be gone.
-        drop(done.send(Err(io::Error::other(error))));
-        false
-    };
     match job {
         ApplyJob::Apply { batch, since, done } => match apply(batch, executor, shared, observer) {
-            Ok(()) => {
+            Ok(rest) => {
                 log.phases().apply.note(since.elapsed());
-                drop(done.send(Ok(())));
+                drop(done.send(Ok(rest)));
                 // Notify the flusher only after the replies have been sent.
                 flusher.applied(executor.take_replay_work());
                 executor.store().tidy();
                 true
             }
-            Err(stop) => fail(stop.to_string(), done),
+            Err(stop) => fail(observer, stop.to_string(), done),
         },
         ApplyJob::Reload { done } => match executor.reload() {
             Ok(()) => {
@@ -87,7 +82,7 @@ pub(super) fn run(
                 drop(done.send(Ok(())));
                 true
             }
-            Err(error) => fail(format!("snapshot installation: {error}"), done),
+            Err(error) => fail(observer, format!("snapshot installation: {error}"), done),
         },
         ApplyJob::Close { done } => {
             let _ = done.send(());
@@ -96,12 +91,20 @@ pub(super) fn run(
     }
 }
 
+fn fail<T>(observer: &dyn Observer, error: String, done: oneshot::Sender<io::Result<T>>) -> bool {
+    observer.stopped(exit_code::IO, &error);
+    // The Raft task that waited for the result may be gone.
+    drop(done.send(Err(io::Error::other(error))));
+    false
+}
+
+/// Applies the first entries, and returns the others.
 fn apply(
-    batch: Vec<EntryResponder<TypeConfig>>,
+    mut batch: Vec<EntryResponder<TypeConfig>>,
     executor: &mut Executor,
     shared: &WorkerState,
     observer: &dyn Observer,
-) -> Result<(), Stop> {
+) -> Result<Vec<EntryResponder<TypeConfig>>, Stop> {
     crash_point!("apply_before");
     let entries = batch.iter().map(|(entry, _)| entry);
     let has_scripts = entries.clone().any(|entry| match &entry.payload {
@@ -111,8 +114,8 @@ fn apply(
     let outcomes = match has_scripts {
         true => shared
             .timing
-            .measure(|| (executor.apply(entries), executor.take_rehearsed()))?,
-        false => executor.apply(entries)?,
+            .measure(|| (executor.apply_some(entries), executor.take_rehearsed()))?,
+        false => executor.apply_some(entries)?,
     };
     let expired: usize = outcomes.iter().map(|outcome| outcome.expired).sum();
     shared.expired.fetch_add(expired as u64, Ordering::Relaxed);
@@ -126,13 +129,13 @@ fn apply(
     // Publish the changes before acknowledging them.
     shared.publish(executor, None);
     crash_point!("apply_visible");
-    for ((_, responder), outcome) in batch.into_iter().zip(outcomes) {
+    for ((_, responder), outcome) in batch.drain(..outcomes.len()).zip(outcomes) {
         if let Some(responder) = responder {
             responder.send(outcome.applied);
         }
     }
     crash_point!("apply_after");
-    Ok(())
+    Ok(batch)
 }
 
 pub(super) fn spool(job: SnapshotJob, store: &Store, dir: &SnapshotDir, digests: &Digests) {

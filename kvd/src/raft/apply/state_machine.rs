@@ -383,16 +383,18 @@ impl StateMachine {
             let last = batch.last().map_or(0, |(entry, _)| entry.log_id.index);
             self.inner.log.wait_flushed(last).await?;
             self.inner.log.phases().committed(last);
-            self.inner.flusher.room().await?;
-            let (done, wait) = oneshot::channel();
-            let since = Instant::now();
-            let job = ApplyJob::Apply { batch, since, done };
-            if bytes <= IN_PLACE_BYTES_MAX && self.inner.in_place.load(Ordering::Relaxed) {
-                self.inner.apply.run(job);
-            } else {
-                self.inner.apply.submit(job);
+            while !batch.is_empty() {
+                self.inner.flusher.room().await?;
+                let (done, wait) = oneshot::channel();
+                let since = Instant::now();
+                let job = ApplyJob::Apply { batch, since, done };
+                if bytes <= IN_PLACE_BYTES_MAX && self.inner.in_place.load(Ordering::Relaxed) {
+                    self.inner.apply.run(job);
+                } else {
+                    self.inner.apply.submit(job);
+                }
+                batch = wait.await.map_err(|_| ended())??;
             }
-            wait.await.map_err(|_| ended())??;
         }
         Ok(())
     }

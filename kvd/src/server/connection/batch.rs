@@ -4,7 +4,6 @@
 //! batch of only reads shares one read barrier.
 
 use kvd_core::command::Flags;
-use kvd_core::command::data::search::{INDEXED_BYTES_MAX, indexed_bytes};
 use kvd_core::resp::Reply;
 
 use crate::server::request::Request;
@@ -24,8 +23,6 @@ pub(super) struct Batch {
     /// `requests`.
     pub(super) order: Vec<Option<Reply>>,
     bytes: usize,
-    /// The bytes that an index may have to process.
-    indexed_bytes: usize,
     reads: usize,
     has_costly_read: bool,
     has_local_read: bool,
@@ -46,11 +43,8 @@ impl Batch {
     }
 
     /// Whether the batch must be executed before anything else joins.
-    pub(super) fn is_full(&self, has_indexes: impl FnOnce() -> bool) -> bool {
-        self.has_local_read
-            || self.order.len() >= COMMANDS_MAX
-            || self.bytes >= BYTES_MAX
-            || self.indexed_bytes >= INDEXED_BYTES_MAX && has_indexes()
+    pub(super) fn is_full(&self) -> bool {
+        self.has_local_read || self.order.len() >= COMMANDS_MAX || self.bytes >= BYTES_MAX
     }
 
     pub(super) fn has_writes(&self) -> bool {
@@ -59,7 +53,6 @@ impl Batch {
 
     pub(super) fn push(&mut self, request: Request, bytes: usize) {
         self.bytes += bytes;
-        self.indexed_bytes += indexed_bytes(request.spec, request.args.len(), bytes);
         self.reads += usize::from(request.spec.is_read());
         self.has_costly_read |= is_costly_read(&request);
         self.has_local_read |= request.spec.has(Flags::LOCAL);

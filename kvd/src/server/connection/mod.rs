@@ -68,6 +68,8 @@ pub(super) struct Connection {
     /// The failure to confirm the users, which the rest of a pipeline shares instead of waiting again.
     confirmation: Result<(), Reply>,
     batch: Batch,
+    /// The most requests of one proposal: a few more than apply last executed of a longer one.
+    window: usize,
     affinity: Affinity,
 }
 
@@ -90,6 +92,7 @@ impl Connection {
             parser: RequestParser::new(resp::Limits::default()),
             confirmation: Ok(()),
             batch: Batch::default(),
+            window: usize::MAX,
             affinity: Affinity::home(),
         }
     }
@@ -267,6 +270,12 @@ impl Connection {
             session: &self.session,
             routing: &self.shared.routing,
         }
+    }
+
+    /// Encodes the known replies before the next request, and returns their number.
+    fn put_known(&mut self, order: &[Option<Reply>]) -> usize {
+        let known = order.iter().map_while(Option::as_ref);
+        known.inspect(|reply| self.put(reply)).count()
     }
 
     /// Encodes a reply, unless CLIENT REPLY suppresses it.

@@ -43,7 +43,7 @@ impl Connection {
             if let Some(request) = self.admit(args) {
                 self.route(request).await?;
             }
-            if self.batch.is_full(|| self.shared.host.has_indexes()) {
+            if self.batch.is_full() {
                 self.execute_batch().await?;
             }
         }

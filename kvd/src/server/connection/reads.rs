@@ -48,21 +48,12 @@ impl Connection {
             self.count(&left[..replies.len()], has_failed, started);
             left.drain(..replies.len());
             for reply in replies {
-                // Known replies that precede this read.
-                while let Some(answer) = order.get(next) {
-                    next += 1;
-                    match answer {
-                        Some(answer) => self.put(answer),
-                        None => break,
-                    }
-                }
+                next += self.put_known(&order[next..]) + 1;
                 self.send_held(reply).await?;
             }
             requests = left;
         }
-        for answer in order[next..].iter().flatten() {
-            self.put(answer);
-        }
+        self.put_known(&order[next..]);
         self.socket.flush_if_large().await
     }
 }

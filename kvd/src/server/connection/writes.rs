@@ -1,10 +1,11 @@
-//! Executes requests that include a write by proposing them as one command batch.
+//! Executes requests that include a write by proposing them as one command batch, or as several
+//! if they are too much work for one entry.
 
 use kvd_core::resp::Reply;
 use tokio::time::Instant;
 
 use super::Connection;
-use super::batch::{Batch, resolve};
+use super::batch::Batch;
 use super::indexes::finish_index_change;
 use super::slots::Hold;
 use super::socket::Disconnected;
@@ -15,73 +16,67 @@ use crate::server::stats::failures;
 use crate::server::writes::Division;
 
 impl Connection {
-    pub(super) async fn execute_writes(&mut self, mut batch: Batch) -> Result<(), Disconnected> {
-        let (requests, started, mut hold) = (&mut batch.requests, Instant::now(), Hold::default());
-        let mut replies = loop {
-            let watched = &Watched::new();
-            let proposed = self.shared.writer.propose_as(
-                &mut self.session,
-                Division::Allowed,
-                requests.iter(),
-                watched,
-            );
-            break match proposed.await {
-                Ok((Extent::Part, replies)) => {
-                    let (done, protocol) = (&requests[..replies.len()], self.session.protocol);
-                    self.count(done, failures(&replies), started);
-                    let mut replies = replies.into_iter();
-                    resolve(requests, &mut batch.order, |request| {
-                        Some(request.shaped(replies.next()?, protocol))
-                    });
-                    continue;
+    pub(super) async fn execute_writes(&mut self, batch: Batch) -> Result<(), Disconnected> {
+        let (mut requests, mut order) = (batch.requests, batch.order);
+        let (mut next, mut hold) = (0, Hold::default());
+        let (mut is_heavy, mut has_fitted) = (requests.len() > self.window, false);
+        while !requests.is_empty() {
+            let started = Instant::now();
+            let mut replies = loop {
+                let part = &requests[..requests.len().min(self.window)];
+                let (writer, session) = (&self.shared.writer, &mut self.session);
+                let (division, watched) = (Division::Allowed { is_heavy }, &Watched::new());
+                let proposed = writer.propose_as(session, division, part.iter(), watched);
+                let mut proposed = proposed.await;
+                if let Err(BatchError::DiskFull(error)) = &proposed {
+                    let retried = writer.retry_without_growth(session, division, part, error);
+                    proposed = Ok(Box::pin(retried).await);
                 }
-                Ok((Extent::Whole, replies)) => replies,
-                Err(BatchError::Misplaced) => {
-                    Box::pin(hold.back_off()).await;
-                    Box::pin(
-                        self.placer()
-                            .place_all(requests, &mut batch.order, &mut hold),
-                    )
-                    .await;
-                    if !requests.is_empty() {
-                        continue;
+                break match proposed {
+                    Ok((Extent::Part, replies)) => {
+                        self.window = replies.len();
+                        (is_heavy, has_fitted) = (true, false);
+                        replies
                     }
-                    Vec::new()
-                }
-                Err(BatchError::DiskFull(error)) => {
-                    Box::pin(self.shared.writer.retry_without_growth(
-                        &mut self.session,
-                        requests,
-                        &error,
-                    ))
-                    .await
-                }
-                Err(error) => vec![error.into_reply(); requests.len()],
+                    Ok((Extent::Whole, mut replies)) => {
+                        // If two parts in a row fit, the cut was due to other clients.
+                        is_heavy &= !has_fitted;
+                        let growth = part.len() / if has_fitted { 1 } else { 4 };
+                        self.window = self.window.max(part.len() + growth + 1);
+                        has_fitted = true;
+                        // No request may be proposed twice, whatever a host has answered.
+                        replies.resize_with(part.len(), internal);
+                        replies
+                    }
+                    Err(BatchError::Misplaced) => {
+                        Box::pin(hold.back_off()).await;
+                        let (placer, order) = (self.placer(), &mut order[next..]);
+                        Box::pin(placer.place_all(&mut requests, order, &mut hold)).await;
+                        if !requests.is_empty() {
+                            continue;
+                        }
+                        Vec::new()
+                    }
+                    Err(error) => vec![error.into_reply(); requests.len()],
+                };
             };
-        };
-        if let (Some(last), Some(reply @ Reply::Ok)) = (requests.last(), replies.last_mut())
-            && last.changes_index()
-        {
-            *reply = Box::pin(finish_index_change(
-                &mut self.session,
-                &self.shared.reader,
-                last,
-            ))
-            .await;
+            let done = &requests[..replies.len()];
+            if let (Some(last), Some(reply @ Reply::Ok)) = (done.last(), replies.last_mut())
+                && last.changes_index()
+            {
+                let (session, reader) = (&mut self.session, &self.shared.reader);
+                *reply = Box::pin(finish_index_change(session, reader, last)).await;
+            }
+            self.count(done, failures(&replies), started);
+            // The replies go out before the next part, because they may be large.
+            for (request, reply) in requests.drain(..replies.len()).zip(replies) {
+                next += self.put_known(&order[next..]) + 1;
+                self.put(&request.shaped(reply, self.session.protocol));
+                self.socket.flush_if_large().await?;
+            }
+            hold = Hold::default();
         }
-        self.count(requests, failures(&replies), started);
-        let protocol = self.session.protocol;
-        let mut replies = requests.iter().zip(replies);
-        for known in batch.order {
-            let executed = || {
-                replies
-                    .next()
-                    .map(|(request, reply)| request.shaped(reply, protocol))
-            };
-            let reply = known.or_else(executed).unwrap_or_else(internal);
-            self.put(&reply);
-            self.socket.flush_if_large().await?;
-        }
-        Ok(())
+        self.put_known(&order[next..]);
+        self.socket.flush_if_large().await
     }
 }

@@ -190,10 +190,6 @@ impl Host for Fake {
         None
     }
 
-    fn has_indexes(&self) -> bool {
-        false
-    }
-
     fn leading_runtime(&self) -> Option<tokio::runtime::Handle> {
         self.state().raft.clone()
     }

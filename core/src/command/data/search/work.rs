@@ -6,10 +6,9 @@ use crate::command::table::columns::Family;
 use crate::command::{Group, Role, Spec, unwrapped};
 use crate::keyspace::{Db, Failure, Kind, View};
 use crate::search::catalog::Catalog;
-pub use crate::search::upkeep::ENTRY_WORK;
 
-/// While there are indexes, a batch and an entry end after this many [`indexed_bytes`]. So much text
-/// takes about [`ENTRY_WORK`], so few commands are deferred and logged again.
+/// While there are indexes, an entry ends after this many [`indexed_bytes`]. So much text
+/// is about an entry's work, so few commands are deferred and logged again.
 pub const INDEXED_BYTES_MAX: usize = 64 << 10;
 
 /// A short request may change or remove a long document, so each counts as at least this many bytes.
@@ -29,7 +28,7 @@ pub fn indexed_bytes(spec: &Spec, arguments: usize, bytes: usize) -> usize {
 }
 
 /// Whether a command may give work to an index of the database `db`. Such a command is deferred
-/// once its entry has done [`ENTRY_WORK`], so the answer is replicated behaviour.
+/// once its entry has done its work, so the answer is replicated behaviour.
 pub fn may_index(spec: &Spec, args: &[&[u8]], db: Db, view: &View<'_>) -> Result<bool, Failure> {
     let (spec, args) = unwrapped(spec, args);
     if !spec.is_write() || !spec.accepts(args.len()) {

@@ -6,6 +6,7 @@ use crate::command::table::flag_sets::COSTLY;
 use crate::command::{Answer, Call, Group, Spec};
 use crate::keyspace::View;
 use crate::resp::{Reply, refusal};
+use crate::work::Work;
 
 pub(crate) const ROWS: &[Spec] = &[Spec::read("lcs", -3, lcs)
     .keys(1, 2, 1)
@@ -112,6 +113,7 @@ impl Table {
         if cells > CELLS_MAX {
             return None;
         }
+        Work::Written.count(cells);
         let mut table = Table {
             length: 0,
             shortens_a: vec![0; (a.len() * b.len()).div_ceil(64)],

@@ -82,12 +82,15 @@ pub async fn replay(
             prefetch(workers, &store, &window).await;
         }
         for entries in window {
-            executor.apply(entries.iter())?;
-            store.tidy();
-            // The rest of the budget is for the writes that come during the first checkpoint.
-            let counters = store.counters();
-            if counters.unflushed.bytes > counters.unflushed_bytes_max / 8 * 7 {
-                store.sync().map_err(Stop::Engine)?;
+            let mut entries = entries.iter();
+            while entries.len() > 0 {
+                executor.apply_some(&mut entries)?;
+                store.tidy();
+                // The rest of the budget is for the writes that come during the first checkpoint.
+                let counters = store.counters();
+                if counters.unflushed.bytes > counters.unflushed_bytes_max / 8 * 7 {
+                    store.sync().map_err(Stop::Engine)?;
+                }
             }
         }
     }

@@ -12,7 +12,7 @@ use kvd_core::resp::{Reply, refusal};
 use kvd_core::shards::{self, wire::Wire as _};
 use kvd_core::storage;
 
-use super::deferral::{defers_rest, defers_whole};
+use super::deferral::{defers_rest, defers_whole, may_end};
 use super::executor::Stop;
 use super::outcome::BatchOutcome;
 use crate::raft::apply::scripts::prepared::{SCRIPT_EFFECTS, apply_effects};
@@ -96,12 +96,12 @@ impl RunningBatch<'_> {
 
     /// Executes the next commands on one open collection, as long as each is one edit of `key`.
     /// Returns `false`, with nothing executed, if they have to be executed separately.
-    fn run_on(&mut self, key: &[u8], txn: &mut Txn<'_>) -> Result<bool, GroupError> {
+    fn run_on(&mut self, group: &Group, key: &[u8], txn: &mut Txn<'_>) -> Result<bool, GroupError> {
         let start = (self.commands.clone(), self.replies.len(), self.room);
         let mut args = Vec::new();
         let is_whole = txn.run_on(key, |txn| -> Result<Step, GroupError> {
             let mut rest = self.commands.clone();
-            if rest.next_key() != Some(key) || !rest.next_into(&mut args)? {
+            if may_end(group, txn) || rest.next_key() != Some(key) || !rest.next_into(&mut args)? {
                 return Ok(Step::End);
             }
             let Some(spec) = one_edit_row(&args) else {
@@ -142,6 +142,7 @@ pub(crate) fn run_group(
         return Err(Malformed("command batch: unknown flag").into());
     }
     txn.select(group.db);
+    txn.begin_batch();
     let mut watched = Vec::new();
     group.preconditions(|key, token| watched.push((key.to_vec(), token)))?;
     if !watched.is_empty() && !txn.unchanged(watched)? {
@@ -190,7 +191,7 @@ pub(crate) fn run_group(
             && args.get(1) == Some(&key)
             && one_edit_row(&args).is_some()
         {
-            allows_runs = progress.run_on(key, txn)?;
+            allows_runs = progress.run_on(group, key, txn)?;
         }
         if group.rule() == Rule::Each {
             txn.release_savepoints();

@@ -1,19 +1,23 @@
-//! Defers commands to a later entry, once an entry has done its share of indexing work.
+//! Defers commands to a later entry, once an entry has done its share of work.
 //!
-//! A short command can change a long document, so only apply knows the work. Every member counts the
-//! same, and defers the same commands. A command that concerns no index is deferred only with its
-//! batch. `BatchOutcome` says who proposes the deferred commands again.
+//! A short command can change a long value, so only apply knows the work. Every member counts the
+//! same (see `kvd_core::work`), and defers the same commands. The light batches of other clients still
+//! run, so their place in the entry does not matter. `BatchOutcome` says who proposes the deferred
+//! commands again.
+//!
+//! Level 10 counts only indexing, and defers only the commands that concern an index.
 
-use kvd_core::command;
 use kvd_core::command::data::search::may_index;
-use kvd_core::keyspace::Txn;
+use kvd_core::command::{self, Spec};
+use kvd_core::keyspace::{Db, Txn};
+use kvd_core::level::WORK_LEVEL;
 
 use super::batch::GroupError;
 use crate::raft::entry::Group;
 
 /// Whether a batch that cannot be divided must wait for a later entry.
 pub(super) fn defers_whole(group: &Group, txn: &Txn<'_>) -> Result<bool, GroupError> {
-    if txn.has_indexing_room() || group.is_internal() || group.is_divisible() {
+    if txn.room().any > 0 || group.is_internal() || group.is_divisible() {
         return Ok(false);
     }
     let (mut commands, mut args, mut db) = (group.commands(), Vec::new(), group.db);
@@ -21,7 +25,7 @@ pub(super) fn defers_whole(group: &Group, txn: &Txn<'_>) -> Result<bool, GroupEr
         let Ok(spec) = command::lookup(&args) else {
             continue;
         };
-        if may_index(spec, &args, db, &txn.view())? {
+        if must_wait(spec, &args, db, txn)? {
             return Ok(true);
         }
         db = command::selected(spec, &args).unwrap_or(db);
@@ -36,21 +40,75 @@ pub(super) fn defers_rest(
     args: &[&[u8]],
     txn: &Txn<'_>,
 ) -> Result<bool, GroupError> {
-    if txn.has_indexing_room() || !group.is_divisible() {
+    if !may_end(group, txn) {
         return Ok(false);
     }
-    let Ok(spec) = command::lookup(args) else {
-        return Ok(false);
-    };
-    Ok(may_index(spec, args, group.db, &txn.view())?)
+    command::lookup(args).map_or(Ok(false), |spec| must_wait(spec, args, group.db, txn))
+}
+
+/// Whether [`defers_rest`] has to look at each further command.
+#[inline]
+pub(super) fn may_end(group: &Group, txn: &Txn<'_>) -> bool {
+    txn.room().any == 0 && group.is_divisible()
+}
+
+fn must_wait(spec: &Spec, args: &[&[u8]], db: Db, txn: &Txn<'_>) -> Result<bool, GroupError> {
+    if txn.level() < WORK_LEVEL {
+        return Ok(may_index(spec, args, db, &txn.view())?);
+    }
+    let has_room = txn.is_past_room() && txn.room().light > 0;
+    Ok(!has_room || !command::is_light(spec, args, db, &txn.view())?)
 }
 
 #[cfg(test)]
 mod tests {
-    use kvd_core::level::FEATURE_LEVEL;
+    use kvd_core::level::{DOCUMENTS_LEVEL, WORK_LEVEL};
 
     use crate::raft::apply::entries::inspect::first_batches;
     use crate::raft::fixtures::{executor, group, stamp, stamped};
+
+    /// Which of these batches an entry executes, if the key `big` has 4 MiB.
+    fn executed(level: u16, lines: &[&str]) -> Vec<bool> {
+        let set = group(&["SET", "big", &"x".repeat(4 << 20)]);
+        let batch = |line: &&str| group(&line.split(' ').collect::<Vec<_>>());
+        let groups: Vec<_> = lines.iter().map(batch).collect();
+        let entries = [
+            stamped(1, stamp(level, 1000), &[set]),
+            stamped(2, stamp(level, 1000), &groups),
+        ];
+        let outcome = executor().apply(entries.iter()).unwrap().remove(1);
+        outcome
+            .applied
+            .groups
+            .iter()
+            .map(|it| !it.is_empty())
+            .collect()
+    }
+
+    #[test]
+    fn light_batches_pass_heavy_ones_and_level_10_defers_neither() {
+        let lines = [
+            "COPY big a",
+            "COPY big b",
+            "EXPIRE big 9",
+            "INCR n",
+            "GET big",
+        ];
+        assert_eq!(
+            executed(WORK_LEVEL, &lines),
+            [true, true, false, true, false]
+        );
+        assert_eq!(executed(DOCUMENTS_LEVEL, &lines), [true; 5]);
+    }
+
+    #[test]
+    fn light_batches_have_a_bound_too() {
+        let set = format!("SET small {}", "x".repeat(15_000));
+        let mut lines = vec!["COPY big a", "COPY big b", &set];
+        lines.extend(["EXPIRE small 9"; 200]);
+        let executed = executed(WORK_LEVEL, &lines);
+        assert!(executed[50] && !executed[200]);
+    }
 
     #[test]
     fn an_entry_that_a_restore_shortens_defers_the_same_batches() {
@@ -58,8 +116,11 @@ mod tests {
         let mut groups = vec![group(&["FT.CREATE", "i", "SCHEMA", "t", "TEXT"])];
         groups.push(group(&["HSET", "d", "t", &text]));
         groups.extend([(); 3].map(|()| group(&["HINCRBY", "d", "n", "1"])));
-        let whole = stamped(1, stamp(FEATURE_LEVEL, 1000), &groups);
-        for entry in [first_batches(&whole, 4).unwrap(), whole] {
+        let at_level = |level| {
+            let whole = stamped(1, stamp(level, 1000), &groups);
+            [first_batches(&whole, 4).unwrap(), whole]
+        };
+        for entry in [DOCUMENTS_LEVEL, WORK_LEVEL].into_iter().flat_map(at_level) {
             let outcome = executor().apply([&entry].into_iter()).unwrap().remove(0);
             let executed = Vec::from_iter(outcome.applied.groups.iter().map(Vec::len));
             assert_eq!(executed[..4], [1, 1, 1, 0]);

@@ -7,7 +7,6 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
-use kvd_core::command::data::search::ENTRY_WORK;
 use kvd_core::command::replicated::acl::USERS_KEY;
 use kvd_core::keyspace::encoding::system_key;
 use kvd_core::keyspace::{Databases, Db, Failure, Finished, State, Txn, View};
@@ -35,6 +34,9 @@ use crate::routing::Routing;
 /// The most expired keys that one entry removes, so that a wave of expiries cannot make an entry
 /// slow.
 pub const REMOVED_PER_ENTRY_MAX: usize = 256;
+
+/// A memtable takes no further entry at this size. Members need not agree on it.
+const MEMTABLE_BYTES: usize = 4 << 20;
 
 /// Receives the state after an entry that requested a digest.
 pub type OnAsked = Box<dyn FnMut(&Position, &Store) -> storage::Result<()> + Send>;
@@ -100,6 +102,8 @@ pub struct Outcome {
     pub expired: usize,
     /// The entry requested a digest.
     asked: bool,
+    /// Its memtable has grown large, or it has done all the work that an entry may do.
+    is_full: bool,
     authored: Vec<Authored>,
 }
 
@@ -110,6 +114,7 @@ impl Outcome {
             origins: Vec::new(),
             expired: 0,
             asked: false,
+            is_full: false,
             authored: Vec::new(),
         }
     }
@@ -279,8 +284,7 @@ impl Executor {
         self.publish_users()
     }
 
-    /// Applies `entries` in order and publishes their changes as one memtable, or as several if an
-    /// entry needs the intermediate state.
+    /// Applies `entries` in order and publishes their changes as one or more memtables.
     ///
     /// The replies may be sent once this has returned.
     ///
@@ -291,12 +295,28 @@ impl Executor {
         &mut self,
         entries: impl Iterator<Item = &'e Entry>,
     ) -> Result<Vec<Outcome>, Stop> {
+        let (mut entries, mut outcomes) = (entries.peekable(), Vec::new());
+        while entries.peek().is_some() {
+            outcomes.extend(self.apply_some(&mut entries)?);
+        }
+        Ok(outcomes)
+    }
+
+    /// Applies the first entries, until they have changed or cost much. The caller can then send their
+    /// replies, and wait for room in the table.
+    pub(crate) fn apply_some<'e>(
+        &mut self,
+        entries: impl Iterator<Item = &'e Entry>,
+    ) -> Result<Vec<Outcome>, Stop> {
         let (began, mut log_bytes) = (Instant::now(), 0);
         let mut entries = entries
             .inspect(|entry| log_bytes += proposal_bytes(entry))
             .peekable();
-        let mut outcomes = Vec::new();
-        while let Some(&entry) = entries.peek() {
+        let (mut outcomes, mut changed_bytes) = (Vec::<Outcome>::new(), 0);
+        while changed_bytes < MEMTABLE_BYTES
+            && !outcomes.last().is_some_and(|last| last.is_full)
+            && let Some(&entry) = entries.peek()
+        {
             let first = outcomes.len();
             // Decided once, because clients change it at any time.
             let with_events = wants_events(&self.audience);
@@ -308,6 +328,7 @@ impl Executor {
                 }
                 _ => self.execute(&mut entries, with_events, &mut outcomes)?,
             };
+            changed_bytes += changes.memtable.bytes();
             self.show(changes, cursor, &outcomes[first..])?;
             self.precomputed.discard_through(self.position().index());
             if outcomes.last().is_some_and(|outcome| outcome.asked) {
@@ -319,7 +340,7 @@ impl Executor {
         Ok(outcomes)
     }
 
-    /// Executes `entries` up to the first that requests a digest. Nothing is visible yet.
+    /// Executes `entries` up to one that is full or requests a digest. Nothing is visible yet.
     fn execute<'e>(
         &mut self,
         entries: &mut impl Iterator<Item = &'e Entry>,
@@ -343,9 +364,9 @@ impl Executor {
                 run_group(group, txn, seed, asked, None)
             })?;
             cursor.passed(entry);
-            let asked = outcome.asked;
+            let is_last = outcome.asked || outcome.is_full;
             outcomes.push(outcome);
-            if asked {
+            if is_last {
                 break;
             }
         }
@@ -567,7 +588,7 @@ fn apply(
     );
     outcome.expired = cursor.begin_entry(txn, index, stamp, limit)?;
     if guard.is_none_or(|guard| guard.defers) {
-        txn.limit_indexing(ENTRY_WORK);
+        txn.limit_work();
     }
     prefetch(&groups, false, txn);
     for (ordinal, group) in groups.iter().enumerate() {
@@ -582,6 +603,7 @@ fn apply(
         outcome.add(group, batch, first_event..txn.event_count());
     }
     cursor.end_entry(txn);
+    outcome.is_full = txn.room().any == 0 || txn.bytes() >= MEMTABLE_BYTES;
     Ok(outcome)
 }
 

@@ -8,7 +8,6 @@ use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use kvd_core::command::data::search::ENTRY_WORK;
 use kvd_core::command::replicated::eval::is_interpreted;
 use kvd_core::command::{self, Call};
 use kvd_core::keyspace::{Databases, Txn};
@@ -17,6 +16,7 @@ use kvd_core::lock::Locked as _;
 use kvd_core::pubsub::Message;
 use kvd_core::resp::Reply;
 use kvd_core::storage::{Stack, Store};
+use kvd_core::work::ENTRY_WORK;
 use tokio::time::Instant;
 
 use super::precomputed::{Computed, Overlay};
@@ -213,14 +213,15 @@ impl Rehearsal<'_> {
             computed: None,
         };
         let (began, mut bytes, mut is_exact) = (Instant::now(), 0, true);
-        let mut unlogged_time = Duration::ZERO;
+        let (mut unlogged_time, mut work) = (Duration::ZERO, 0);
         for (ordinal, group) in groups.iter().enumerate() {
             if !self.control.start_batch() {
                 break;
             }
             let (seed, first_event) = (group_seed(self.stamp.seed, ordinal), txn.event_count());
-            // Time bounds the entry, and this bounds a pipeline. Its deferred commands are not logged.
-            txn.limit_indexing(ENTRY_WORK);
+            // Each batch begins with room, so none is deferred whole. Deferred commands are not logged.
+            txn.limit_work();
+            let room = txn.room();
             let batch = self.rewrite(group, &mut txn, seed).map_err(stop)?;
             bytes += batch.group.bytes() + batch.messages.iter().map(Message::bytes).sum::<usize>();
             if bytes > self.allowance.bytes + ERROR_BYTES || self.control.is_cancelled() {
@@ -232,7 +233,8 @@ impl Rehearsal<'_> {
             outcome.add(&batch.group, batch.outcome, first_event..txn.event_count());
             prepared.groups.push(batch.group);
             prepared.messages.extend(batch.messages);
-            if bytes >= self.entry_bytes || began.elapsed() >= ENTRY_TIME {
+            work += room.any - txn.room().any;
+            if bytes >= self.entry_bytes || work >= ENTRY_WORK || began.elapsed() >= ENTRY_TIME {
                 break;
             }
         }

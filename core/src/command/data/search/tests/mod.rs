@@ -152,9 +152,10 @@ fn reading_a_document_counts_as_work_even_if_no_posting_changes() {
         client.ok(&format!("HSET d:1 {fields}"));
         let args: [&[u8]; 4] = [b"HINCRBY", b"d:1", b"other", b"1"];
         let has_room = client.transact(|txn| {
-            txn.limit_indexing(800);
+            txn.set_level(crate::level::DOCUMENTS_LEVEL);
+            txn.set_room(crate::keyspace::Room { any: 800, light: 0 });
             run_write(lookup(&args).unwrap(), &Call::new(&args, 0), txn).unwrap();
-            txn.has_indexing_room()
+            txn.room().any > 0
         });
         assert!(!has_room, "{fields:.10}");
     }

@@ -4,7 +4,7 @@ use std::cell::Cell;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use kvd_core::keyspace::{Event, Limits};
+use kvd_core::keyspace::{Event, Limits, Room};
 use kvd_core::storage::{Flow, Mark, MemoryEngine, Range, Read, Store};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
@@ -13,7 +13,12 @@ use super::*;
 use crate::raft::entry::GroupBuilder;
 
 /// Everything that an entry leaves behind.
-type Effects = (BatchOutcome, Vec<Event>, Vec<(Vec<u8>, Option<Bytes>)>);
+type Effects = (
+    BatchOutcome,
+    Room,
+    Vec<Event>,
+    Vec<(Vec<u8>, Option<Bytes>)>,
+);
 
 fn group(rule: Rule, commands: &[String]) -> Group {
     let mut group = GroupBuilder::new(rule);
@@ -27,12 +32,17 @@ fn apply(store: &Store, index: u64, group: &Group, separately: bool) -> Effects 
     let base = store.latest();
     let mut txn = Txn::new(&base, index, index * 1000, 0, Limits::default()).unwrap();
     txn.note_events();
+    // Small enough to end some divisible batches.
+    txn.set_room(Room {
+        any: 30_000,
+        light: 0,
+    });
     let interceptor: Option<Interceptor<'_>> = Some(&mut run_command);
     let interceptor = interceptor.filter(|_| separately);
     let Ok(outcome) = run_group(group, &mut txn, index, &mut false, interceptor) else {
         panic!("entry {index} cannot be applied");
     };
-    let finished = txn.end();
+    let (room, finished) = (txn.room(), txn.end());
     let changes = finished.memtable.points();
     let changes = changes.map(|(key, value)| (key.to_vec(), value.cloned()));
     let changes = changes.collect();
@@ -41,7 +51,7 @@ fn apply(store: &Store, index: u64, group: &Group, separately: bool) -> Effects 
         ..Mark::default()
     };
     store.apply(finished.memtable, mark).unwrap();
-    (outcome, finished.events, changes)
+    (outcome, room, finished.events, changes)
 }
 
 /// A command on the key of one type. Sizes cross the limits of records, pages and overflow pages.
@@ -99,7 +109,10 @@ fn runs_store_and_reply_exactly_as_separate_commands() {
                 .map(|_| command(&mut random, kind, grows))
                 .collect();
             let rule = [Rule::Each, Rule::All][usize::from(random.random_bool(0.2))];
-            let group = group(rule, &commands);
+            let mut group = group(rule, &commands);
+            if rule == Rule::Each && index % 2 == 0 {
+                group.set_divisible();
+            }
             let in_runs = apply(&stores[0], index, &group, false);
             let separately = apply(&stores[1], index, &group, true);
             assert!(in_runs == separately, "seed {seed}, entry {index}");
@@ -180,7 +193,7 @@ fn below_level_7_once_stores_the_errors_that_older_members_store() {
 }
 
 #[test]
-fn only_writes_to_documents_wait_once_an_entry_has_done_its_indexing() {
+fn at_level_10_only_writes_to_documents_wait_once_an_entry_has_done_its_indexing() {
     let store = Store::new(Arc::new(MemoryEngine::new()));
     let of = |lines: &str| {
         group(
@@ -192,7 +205,8 @@ fn only_writes_to_documents_wait_once_an_entry_has_done_its_indexing() {
     apply(&store, 1, &of(setup), false);
     let base = store.latest();
     let mut txn = Txn::new(&base, 2, 2000, 0, Limits::default()).unwrap();
-    txn.limit_indexing(1);
+    txn.set_level(DOCUMENTS_LEVEL);
+    txn.set_room(Room { any: 1, light: 0 });
     let mut executed = |lines, is_divisible| {
         let mut group = of(lines);
         if is_divisible {

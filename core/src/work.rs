@@ -1,0 +1,62 @@
+//! One measure of what commands cost, so that apply can bound an entry.
+//!
+//! A unit is a byte that a command keeps in memory, or a few nanoseconds. The code that does the work
+//! counts it here, and [`run_write`](crate::command::run_write) charges the sum to its transaction.
+//!
+//! From [`WORK_LEVEL`](crate::level::WORK_LEVEL) on, these counts are replicated behaviour. They must
+//! follow from the command and the logical state alone: never from a cache, a memtable, a run of
+//! commands or a member's subscribers.
+
+use std::cell::Cell;
+
+/// After this much work, an entry defers all commands but light ones.
+pub const ENTRY_WORK: u64 = 8 << 20;
+
+/// The work of the light commands that may still follow.
+pub(crate) const LIGHT_WORK: u64 = ENTRY_WORK / 4;
+
+/// What can be counted. Each value is its price in quarters of a unit.
+#[derive(Clone, Copy)]
+pub(crate) enum Work {
+    /// A byte of a value or a page that is looked at.
+    Read = 1,
+    /// A byte of a page that is taken for a change. Commands share the upper pages of a tree.
+    Edited = 2,
+    /// A byte of a new value, page, result or long reply, or a step of a tight loop.
+    Written = 4,
+    /// A byte of JSON text that becomes a tree.
+    Parsed = 8,
+    /// A value that a JSON path visits.
+    Visited = 12,
+    /// An element or a key that a scan passes.
+    Scanned = 64,
+    /// A unit of `search::upkeep`.
+    Indexed = 224,
+}
+
+thread_local! {
+    static QUARTERS: Cell<u64> = const { Cell::new(0) };
+}
+
+impl Work {
+    #[inline]
+    pub(crate) fn count(self, amount: usize) {
+        // Outside `measure` the sum only grows, and nothing reads it.
+        let quarters = (amount as u64).wrapping_mul(self as u64);
+        QUARTERS.set(QUARTERS.get().wrapping_add(quarters));
+    }
+}
+
+/// Returns the units that `run` has counted. An enclosing call does not see them.
+#[inline]
+pub(crate) fn measure<T>(run: impl FnOnce() -> T) -> (T, u64) {
+    let outer = QUARTERS.replace(0);
+    let result = run();
+    (result, QUARTERS.replace(outer) / 4)
+}
+
+/// For work that only some members do, or that is counted in another way.
+#[inline]
+pub(crate) fn uncounted<T>(run: impl FnOnce() -> T) -> T {
+    measure(run).0
+}

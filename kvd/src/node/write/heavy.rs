@@ -1,0 +1,45 @@
+//! Paces heavy batches: those that apply has deferred, and the later parts of their pipelines.
+//!
+//! Only one entry in flight has any, so a light batch waits for little of their work. That entry takes
+//! about as many as last fitted, oldest first, so that few are logged in vain and none starves.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicBool, AtomicUsize};
+
+#[derive(Default)]
+pub(super) struct HeavyBatches {
+    is_in_flight: AtomicBool,
+    fitted: AtomicUsize,
+}
+
+/// The entry in flight that has heavy batches.
+pub(super) struct HeavyEntry(Arc<HeavyBatches>);
+
+impl HeavyBatches {
+    /// How many the next entry may take.
+    pub(super) fn allowance(&self) -> usize {
+        if self.is_in_flight.load(Relaxed) {
+            return 0;
+        }
+        1 + 2 * self.fitted.load(Relaxed)
+    }
+
+    pub(super) fn begin_entry(self: &Arc<Self>) -> HeavyEntry {
+        self.is_in_flight.store(true, Relaxed);
+        HeavyEntry(self.clone())
+    }
+}
+
+impl HeavyEntry {
+    /// Apply has executed `fitted` of them, at least in part.
+    pub(super) fn end(self, fitted: usize) {
+        self.0.fitted.store(fitted, Relaxed);
+    }
+}
+
+impl Drop for HeavyEntry {
+    fn drop(&mut self) {
+        self.0.is_in_flight.store(false, Relaxed);
+    }
+}
