@@ -8,9 +8,10 @@ mod syntax;
 mod tests;
 
 pub(crate) use self::evaluate::Evaluator;
+use self::evaluate::from_start;
 pub(crate) use self::syntax::PathError;
 use self::syntax::{Selector, Step};
-use super::Value;
+use super::{DEPTH_MAX, Value};
 
 /// A parsed path.
 #[derive(Debug, Clone)]
@@ -70,6 +71,41 @@ impl Path {
         evaluator: &mut Evaluator,
     ) -> Result<Vec<&'a Value>, PathError> {
         evaluator.select(&self.steps, root, root)
+    }
+
+    /// Puts `value` where a direct path leads, possibly as a new member, without a walk through the
+    /// whole document. Changes nothing and returns false in any other case.
+    pub(crate) fn assign(
+        &self,
+        root: &mut Value,
+        value: Value,
+        evaluator: &mut Evaluator,
+    ) -> Result<bool, PathError> {
+        let levels = DEPTH_MAX.checked_sub(self.steps.len());
+        if !self.is_direct() || levels.is_none_or(|levels| value.is_deeper_than(levels)) {
+            return Ok(false);
+        }
+        let mut place = root;
+        for (taken, step) in (1..).zip(&self.steps) {
+            let child = match (&step.selectors[0], place) {
+                (Selector::Name(name), Value::Object(members)) => {
+                    match evaluator.position(members, name)? {
+                        Some(at) => Some(&mut members[at].1),
+                        None if taken < self.steps.len() => None,
+                        None => Some(&mut members.push_mut((name.clone(), Value::Null)).1),
+                    }
+                }
+                (Selector::Index(index), Value::Array(elements)) => {
+                    let at = usize::try_from(from_start(*index, elements.len()));
+                    at.ok().and_then(|at| elements.get_mut(at))
+                }
+                _ => None,
+            };
+            let Some(child) = child else { return Ok(false) };
+            place = child;
+        }
+        *place = value;
+        Ok(true)
     }
 
     pub(crate) fn last_step(&self) -> Option<LastStep<'_>> {

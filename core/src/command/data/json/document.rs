@@ -102,6 +102,13 @@ pub(super) fn save(
     document: &Value,
     event: &'static str,
 ) -> Result<(), Failure> {
+    store(txn, key, document)?;
+    txn.tell(event, key);
+    Ok(())
+}
+
+/// The same without an event.
+pub(super) fn store(txn: &mut Txn<'_>, key: &[u8], document: &Value) -> Result<(), Failure> {
     document.check_shape()?;
     let mut writer = Writer::new(Format::default(), TEXT_BYTES_MAX);
     writer.value(document).map_err(|_| Excess::Bytes)?;
@@ -111,9 +118,7 @@ pub(super) fn save(
     if !txn.is_replica() {
         ResultSize::new(0, text.len() as u64)?.charge(txn)?;
     }
-    txn.set_document(key, &text, Expire::Keep)?;
-    txn.tell(event, key);
-    Ok(())
+    Ok(txn.set_document(key, &text, Expire::Keep)?)
 }
 
 /// Stops a command before its copies of an argument outgrow any document.

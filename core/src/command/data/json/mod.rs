@@ -7,6 +7,7 @@ pub(crate) mod array;
 mod document;
 pub(crate) mod get;
 pub(crate) mod inspect;
+mod open;
 pub(crate) mod scalar;
 pub(crate) mod set;
 #[cfg(test)]

@@ -3,6 +3,7 @@
 use std::convert::Infallible;
 
 use super::document::{Copies, PathArg, length, load, no_such_key, save};
+use super::open::OpenDocuments;
 use super::row;
 use crate::command::args::{is_word, syntax_error, wrong_arity_of};
 use crate::command::table::columns::Family;
@@ -10,6 +11,7 @@ use crate::command::table::flag_sets::GROWS;
 use crate::command::{Answer, Call, Failure, Spec};
 use crate::json::{self, Evaluator, LastStep, Targets, Value};
 use crate::keyspace::{self, Expire, Kind, Txn};
+use crate::level::WORK_LEVEL;
 use crate::resp::{Reply, refusal};
 
 pub(crate) const ROWS: &[Spec] = &Family::Json.rows([
@@ -87,6 +89,10 @@ fn merge(call: &Call<'_>, txn: &mut Txn<'_>) -> Answer {
 /// Writes each key, path and value in turn. Replies null if one had no place.
 fn put_all(args: &[&[u8]], mode: Mode, event: &'static str, txn: &mut Txn<'_>) -> Answer {
     let (mut evaluator, mut reply) = (Evaluator::default(), Reply::Ok);
+    let mut open = OpenDocuments::default();
+    if args.len() > 3 && txn.level() >= WORK_LEVEL {
+        args.iter().step_by(3).for_each(|key| open.expect(key));
+    }
     for &[key, path, text] in args.as_chunks().0 {
         let put = Put {
             key,
@@ -95,7 +101,9 @@ fn put_all(args: &[&[u8]], mode: Mode, event: &'static str, txn: &mut Txn<'_>) -
             mode,
             event,
         };
-        if !put.apply(txn, &mut evaluator)? {
+        if open.set(txn, key, &put.at.path, text, &mut evaluator)? {
+            txn.tell(event, key);
+        } else if !put.apply(txn, &mut evaluator)? {
             reply = Reply::Null;
         }
     }
