@@ -11,7 +11,7 @@ use rustix::fs::{CWD, RenameFlags, renameat_with};
 
 use crate::dialogue::Dialogue as _;
 
-pub(super) fn archiving(root: &Path, name: &str, flags: &[&str]) -> Node {
+pub(crate) fn archiving(root: &Path, name: &str, flags: &[&str]) -> Node {
     let archive = root.join("archive");
     Node::new(root, name, "redb")
         .with(&["--archive", text(&archive), "--archive-max-lag=1s"])
@@ -52,7 +52,7 @@ fn located(archive: &str, flags: &[&str]) -> (String, String) {
     (words.next().unwrap().into(), words.next().unwrap().into())
 }
 
-pub(super) fn restored(root: &Path, backend: &str, moment: &[&str]) -> Node {
+pub(crate) fn restored(root: &Path, backend: &str, moment: &[&str]) -> Node {
     let mut node = Node::new(root, "restored", backend);
     let archive = root.join("archive");
     let restore = [

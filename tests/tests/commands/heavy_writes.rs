@@ -1,0 +1,220 @@
+//! Short writes that cause much work, which apply spreads over many entries.
+
+use std::path::Path;
+use std::thread;
+
+use kvd::resp::Reply;
+use kvd_tests::{
+    Client, Node, alone, assert_equal_replicas, assert_error, cluster, leader, shared,
+    transfer_leadership, until,
+};
+
+use super::limits::peak_memory_mib;
+use crate::dialogue::{Dialogue as _, shown};
+use crate::operations::archive::{archived, archiving, restored};
+
+const MB: usize = 1_000_000;
+
+/// A container of this size must be enough for [`small_node`].
+const CONTAINER_MIB: u64 = 256;
+
+fn small_node(root: &Path) -> Node {
+    let mut node = Node::new(root, "node0", "redb").with(&["--maxmemory", "128mb"]);
+    node.start();
+    node
+}
+
+#[track_caller]
+fn assert_fits(node: &Node, what: &str) {
+    let peak = peak_memory_mib(node);
+    println!("{what}: peak memory {peak} MiB");
+    assert!(peak < CONTAINER_MIB, "{what}: {peak} MiB");
+}
+
+fn set_document(client: &mut Client, bytes: usize) {
+    let document = format!(r#"{{"n":0,"pad":"{}"}}"#, "x".repeat(bytes));
+    assert_eq!(client.call(&["JSON.SET", "d", "$", &document]), Reply::Ok);
+}
+
+fn repeated(count: usize, request: impl Fn(usize) -> String) -> String {
+    (0..count).map(request).collect::<Vec<_>>().join("; ")
+}
+
+fn next_number(client: &mut Client) -> usize {
+    let reply = shown(&client.receive().unwrap());
+    reply.parse().expect(&reply)
+}
+
+#[test]
+fn a_pipeline_that_rewrites_large_values_fits_the_container_also_in_replay() {
+    const KEYS: usize = 300;
+    let (_alone, temp) = (alone(), tempfile::tempdir().unwrap());
+    let mut node = small_node(temp.path());
+    let (mut client, value) = (node.client(), "x".repeat(MB));
+    for n in 0..KEYS {
+        assert_eq!(client.call(&["SET", &format!("k{n}"), &value]), Reply::Ok);
+    }
+    let ones = repeated(KEYS, |_| "1".into());
+    client.asks(&repeated(KEYS, |n| format!("EXPIRE k{n} 9000")), &ones);
+    assert_fits(&node, "EXPIRE");
+    node.kill();
+    node.start();
+    let mut client = node.client();
+    client.asks(&repeated(KEYS, |n| format!("PERSIST k{n}")), &ones);
+    assert_fits(&node, "a replay, and PERSIST");
+    client.say(&repeated(KEYS, |n| format!("GETDEL k{n}")));
+    for _ in 0..KEYS {
+        assert_eq!(shown(&client.receive().unwrap()).len(), MB);
+    }
+    assert_fits(&node, "GETDEL");
+}
+
+#[test]
+fn no_write_fails_because_of_what_its_neighbours_store() {
+    const CLIENTS: usize = 50;
+    const WRITES: usize = 20;
+    let (_alone, temp) = (alone(), tempfile::tempdir().unwrap());
+    let node = small_node(temp.path());
+    node.client().call(&["SET", "big", &"x".repeat(2 * MB)]);
+    let mut clients: Vec<_> = (0..CLIENTS).map(|_| node.client()).collect();
+    clients.iter_mut().for_each(|it| it.asks("PING", "PONG"));
+    // All pipelines arrive at once.
+    node.pause();
+    for client in &mut clients {
+        client.say(&repeated(WRITES, |_| {
+            "COPY big copy REPLACE; INCR n".into()
+        }));
+    }
+    node.resume();
+    let mut firsts = Vec::new();
+    for client in &mut clients {
+        let count = |_| {
+            client.hears("1");
+            next_number(client)
+        };
+        let counts: Vec<_> = (0..WRITES).map(count).collect();
+        assert!(counts.is_sorted());
+        firsts.push(counts[0]);
+    }
+    assert!(
+        firsts.iter().all(|first| *first < CLIENTS * WRITES / 2),
+        "a client has starved: {firsts:?}"
+    );
+    node.client().asks("GET n", &(CLIENTS * WRITES).to_string());
+}
+
+#[test]
+fn other_clients_are_served_during_a_pipeline_that_only_parses() {
+    const WRITES: usize = 300;
+    let (_shared, temp) = (shared(), tempfile::tempdir().unwrap());
+    let node = small_node(temp.path());
+    let (mut heavy, mut light) = (node.client(), node.client());
+    set_document(&mut heavy, MB);
+    light.say("BLPOP begun 0; INCR n");
+    until("the client is blocked", || {
+        node.info_number("blocked_clients") == 1
+    });
+    let writes = repeated(WRITES, |_| "JSON.SET d $.n 1 NX".into());
+    heavy.say(&format!("RPUSH begun x; {writes}; INCR n"));
+    light.hears("[begun x]; 1");
+    heavy.hears(&format!("1; {}; 2", repeated(WRITES, |_| "nil".into())));
+}
+
+#[test]
+fn a_huge_indent_is_refused_before_it_takes_memory() {
+    let (_shared, temp) = (shared(), tempfile::tempdir().unwrap());
+    let node = small_node(temp.path());
+    let mut client = node.client();
+    client.asks(&format!("JSON.SET d $ [{}]", ["1"; 1000].join(",")), "OK");
+    for option in ["INDENT", "NEWLINE"] {
+        assert_error(
+            client.call(&["JSON.GET", "d", option, &" ".repeat(1 << 20)]),
+            "ERR",
+        );
+        assert_fits(&node, option);
+    }
+}
+
+#[test]
+fn deferred_writes_run_once_through_changes_of_leader() {
+    const WRITES: usize = 40;
+    let (_alone, temp) = (alone(), tempfile::tempdir().unwrap());
+    let nodes = cluster(temp.path(), &["redb", "fjall", "redb"]);
+    nodes[0].client().call(&["SET", "big", &"x".repeat(2 * MB)]);
+    // Only this member collects events.
+    let mut subscriber = nodes[1].client();
+    subscriber.asks(
+        "CONFIG SET notify-keyspace-events KEAm; SUBSCRIBE __keyevent@0__:del",
+        "OK; [subscribe __keyevent@0__:del 1]",
+    );
+    let with_once = |mut client: Client| {
+        let token = shown(&client.call(&["ONCE.TOKEN"]));
+        let mut done = 0;
+        while done < WRITES {
+            client.say(&format!(
+                "GET none; COPY big a REPLACE; COPY big b REPLACE; ONCE {token} {} INCR once",
+                done + 1
+            ));
+            let replies = [(); 4].map(|()| client.receive().unwrap());
+            done += usize::from(!replies[3].is_error());
+        }
+    };
+    let with_watch = |mut client: Client| {
+        loop {
+            client.say("WATCH count; GET count");
+            let replies = [(); 2].map(|()| client.receive().unwrap());
+            let ([Reply::Ok, _], Ok(count)) = (&replies, shown(&replies[1]).parse::<usize>())
+            else {
+                continue;
+            };
+            if count >= WRITES {
+                return;
+            }
+            let queued = format!(
+                "MULTI; COPY big c REPLACE; INCR watched; SET count {}",
+                count + 1
+            );
+            client.asks(&queued, "OK; QUEUED; QUEUED; QUEUED");
+            client.call(&["EXEC"]);
+        }
+    };
+    nodes[0].client().asks("SET count 0", "OK");
+    thread::scope(|scope| {
+        for node in &nodes {
+            let (first, second) = (node.client(), node.client());
+            scope.spawn(|| with_once(first));
+            scope.spawn(|| with_watch(second));
+        }
+        for reached in [WRITES / 2, WRITES] {
+            until("the writes advance", || {
+                let count = shown(&nodes[0].client().run("GET once"));
+                count.parse().is_ok_and(|count: usize| count >= reached)
+            });
+            transfer_leadership(&nodes, (leader(&nodes) + 1) % 3);
+        }
+    });
+    nodes[0].client().asks(
+        "GET once; GET watched",
+        &format!("{}; {WRITES}", 3 * WRITES),
+    );
+    assert_equal_replicas(&nodes);
+}
+
+#[test]
+fn a_restore_executes_deferred_writes_once() {
+    const WRITES: usize = 30;
+    let (_shared, temp) = (shared(), tempfile::tempdir().unwrap());
+    let mut node = archiving(temp.path(), "node0", &[]);
+    node.start();
+    let mut client = node.client();
+    set_document(&mut client, 700_000);
+    let before = archived(&node);
+    client.asks(
+        &repeated(WRITES, |_| "JSON.NUMINCRBY d .n 1".into()),
+        &repeated(WRITES, |n| (n + 1).to_string()),
+    );
+    assert!(archived(&node) >= before + WRITES as u64 / 4);
+    node.kill();
+    let copy = restored(temp.path(), "fjall", &[]);
+    copy.client().asks("JSON.GET d .n", &WRITES.to_string());
+}
