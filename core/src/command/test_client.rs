@@ -69,7 +69,7 @@ impl TestClient {
     }
 
     /// Runs `work` as one entry.
-    pub(super) fn transact<T>(&mut self, work: impl FnOnce(&mut Txn<'_>) -> T) -> T {
+    pub(crate) fn transact<T>(&mut self, work: impl FnOnce(&mut Txn<'_>) -> T) -> T {
         self.index += 1;
         let (read, meter) = (self.store.read().unwrap(), Meter::default());
         let base = Metered(&read, &meter);

@@ -239,8 +239,8 @@ mod tests {
     #[test]
     fn a_retry_that_is_cut_short_answers_only_the_commands_before_the_cut() {
         let known = || Some(Reply::Ok);
-        let executed = (Extent::Part, vec![Reply::Integer(1)]);
+        let executed = (Extent::Part, vec![Reply::pong()]);
         let (_, replies) = interleave([known(), None, known(), None, known()], executed);
-        assert_eq!(replies, [Reply::Ok, Reply::Integer(1), Reply::Ok]);
+        assert_eq!(replies, [Reply::Ok, Reply::pong(), Reply::Ok]);
     }
 }
