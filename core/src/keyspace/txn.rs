@@ -139,6 +139,12 @@ impl Finished {
             .collect()
     }
 
+    /// Whether it has written or removed the record of any key.
+    pub fn has_records(&self) -> bool {
+        let mut points = self.memtable.unsorted_points();
+        points.any(|(key, _)| encoding::split_record(key).is_some())
+    }
+
     /// The names of the system keys that were set.
     pub fn written_system_keys(&self) -> Vec<Vec<u8>> {
         let points = self.memtable.unsorted_points();

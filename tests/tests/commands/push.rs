@@ -57,6 +57,8 @@ fn a_write_on_any_node_invalidates_a_tracked_key() {
     let nodes = cluster(temp.path(), &["redb", "fjall", "redb"]);
     let mut reader = nodes[2].client();
     reader.call(&["HELLO", "3"]);
+    // A member that is still catching up may invalidate all keys.
+    assert_eq!(reader.call(&["GET", "k"]), Reply::Null);
     assert_eq!(reader.call(&["CLIENT", "TRACKING", "ON"]), Reply::Ok);
     let told = |keys: Reply| Reply::Push(vec![Reply::bulk("invalidate"), keys]);
     let key = || Reply::Array(vec![Reply::bulk("k")]);

@@ -28,7 +28,8 @@ impl<'a> Notifications<'a> {
         before: Option<&Databases>,
         changes: &Finished,
     ) -> Self {
-        let lists = (audience.tracking.any() || audience.awaited().any())
+        // Without records the list is free, and spares a client that registers meanwhile a flush.
+        let lists = (audience.tracking.any() || audience.awaited().any() || !changes.has_records())
             && !changes.flushed
             && before.map(Databases::generation) == Some(changes.databases.generation());
         Notifications {
@@ -83,4 +84,39 @@ fn sole_authors<'e, 'b>(
         }
     }
     by_key
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use kvd_core::keyspace::{Expire, Txn};
+    use kvd_core::storage::{MemoryEngine, Store};
+
+    use super::*;
+    use crate::push::{Inbox, Reader};
+
+    #[test]
+    fn a_client_that_begins_to_track_during_an_apply_forgets_all_only_if_a_key_changed() {
+        for changes_key in [false, true] {
+            let store = Store::new(Arc::new(MemoryEngine::new()));
+            let (base, audience) = (store.latest(), Audience::default());
+            let before = Databases::read(&base).unwrap();
+            let mut txn = Txn::begin(&base, before, 1, 0);
+            txn.set_system("note", Some(b"1"));
+            if changes_key {
+                txn.set_string(b"k", b"v", Expire::Clear).unwrap();
+            }
+            let notifications = Notifications::prepare(&audience, Some(&before), &txn.end());
+            let inbox = Arc::new(Inbox::new(Arc::default()));
+            let reader = Reader {
+                inbox: inbox.clone(),
+                instead: None,
+                prefixes: Vec::new(),
+            };
+            audience.tracking.begin(1, reader);
+            notifications.send(&[], std::iter::empty());
+            assert_eq!(inbox.any(), changes_key);
+        }
+    }
 }
