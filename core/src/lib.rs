@@ -14,6 +14,7 @@
 pub mod failpoints;
 
 pub mod address;
+pub mod allowance;
 pub mod command;
 mod compat;
 pub mod hex;

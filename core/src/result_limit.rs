@@ -3,6 +3,7 @@
 //! All writes wait while one is applied, and its changes stay in memory until the entry ends. The
 //! limits decide the outcome of logged commands, so changing them needs a feature level.
 
+use crate::allowance;
 use crate::keyspace::Txn;
 use crate::keyspace::collection::PAGE_BYTES;
 use crate::level::OPERATIONS_LEVEL;
@@ -52,7 +53,7 @@ impl ResultSize {
     /// Counts one more element of `bytes` bytes.
     pub(crate) fn add(&mut self, bytes: usize) -> Result<(), Reply> {
         *self = ResultSize::new(self.elements + 1, self.bytes + bytes as u64)?;
-        Ok(())
+        Ok(allowance::reserve(bytes)?)
     }
 
     /// Counts a stored result against the batch's limit.

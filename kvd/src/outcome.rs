@@ -138,6 +138,11 @@ pub(crate) fn no_read_quorum() -> Reply {
     )
 }
 
+/// Other reads have held the pool for the whole wait.
+pub(crate) fn no_read_memory() -> Reply {
+    Reply::error("TRYAGAIN other reads hold the memory that this one needs (maxmemory)")
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -165,6 +170,7 @@ mod tests {
             stale(),
             disk_full(),
             user_changed(),
+            no_read_memory(),
             kvd_core::command::slots::try_again(),
             leadership_changed(),
             no_majority(),

@@ -5,6 +5,7 @@ use std::fmt;
 use serde::de::{self, DeserializeSeed, MapAccess, SeqAccess, Visitor};
 
 use super::{DEPTH_MAX, Excess, TEXT_BYTES_MAX, VALUES_MAX, Value};
+use crate::allowance;
 use crate::work::Work;
 
 /// Why a text is not a document. Syntax errors have a line and a column, as in Redis.
@@ -18,6 +19,9 @@ pub(crate) enum ParseError {
 
 /// Up to this many names are compared in pairs, and more are sorted.
 const FEW_NAMES: usize = 16;
+
+/// A read checks its memory after this many values.
+const VALUES_PER_CHECK: usize = 1024;
 
 /// Parses a document. Of members with one name, the first keeps its place and gets the last value.
 pub(crate) fn parse(text: &[u8]) -> Result<Value, ParseError> {
@@ -53,6 +57,9 @@ impl Shape {
         self.values += 1;
         if self.values > VALUES_MAX {
             return Err(E::custom(Excess::Values));
+        }
+        if self.values.is_multiple_of(VALUES_PER_CHECK) {
+            allowance::reserve(0).map_err(E::custom)?;
         }
         Ok(())
     }

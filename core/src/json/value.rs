@@ -2,7 +2,7 @@
 
 use std::cmp::Ordering;
 
-use super::{DEPTH_MAX, Excess, Format, VALUES_MAX, Writer};
+use super::{DEPTH_MAX, Excess, VALUES_MAX, Writer};
 
 /// A JSON value. `==` also compares the order of members, and tells `1` from `1.0`.
 #[derive(Debug, Clone, PartialEq)]
@@ -29,7 +29,7 @@ impl Value {
 
     /// Compact text, as it is stored.
     pub(crate) fn to_text(&self) -> Vec<u8> {
-        let mut writer = Writer::new(Format::default(), usize::MAX);
+        let mut writer = Writer::unlimited();
         writer.value(self).expect("no text reaches the limit");
         writer.finish()
     }

@@ -4,6 +4,10 @@
 use std::io::Write as _;
 
 use super::Value;
+use crate::allowance;
+
+/// A read checks its memory whenever its text has grown by this much.
+const BYTES_PER_CHECK: usize = 64 << 10;
 
 /// The white space of JSON.GET's options. The default is compact.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -25,6 +29,8 @@ pub(crate) struct Writer<'a> {
     format: Format<'a>,
     bytes_max: usize,
     depth: usize,
+    /// The length of the text at which a read next checks its memory.
+    next_check: usize,
     /// The white space so far, if it is only counted.
     omitted_bytes: Option<usize>,
 }
@@ -36,7 +42,16 @@ impl<'a> Writer<'a> {
             format,
             bytes_max,
             depth: 0,
+            next_check: BYTES_PER_CHECK,
             omitted_bytes: None,
+        }
+    }
+
+    /// A writer of compact text that never fails.
+    pub(super) fn unlimited() -> Self {
+        Writer {
+            next_check: usize::MAX,
+            ..Writer::new(Format::default(), usize::MAX)
         }
     }
 
@@ -132,9 +147,13 @@ impl<'a> Writer<'a> {
         }
     }
 
-    fn check(&self) -> Result<(), TooLong> {
+    fn check(&mut self) -> Result<(), TooLong> {
         if self.text.len() + self.omitted_bytes.unwrap_or(0) > self.bytes_max {
             return Err(TooLong);
+        }
+        if self.text.len() >= self.next_check {
+            self.next_check = self.text.len() + BYTES_PER_CHECK;
+            allowance::reserve(0).map_err(|_| TooLong)?;
         }
         Ok(())
     }

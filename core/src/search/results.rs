@@ -11,6 +11,7 @@ use super::evaluate::{Budget, Hit, Searcher};
 use super::index::{SortValue, Summary};
 use super::number;
 use super::request::SearchRequest;
+use crate::allowance;
 use crate::keyspace::{Kind, View};
 use crate::resp::{Protocol, Reply};
 
@@ -201,6 +202,7 @@ fn load_fields(
         };
         bytes += value.as_ref().map_or(0, Bytes::len);
         fields.extend(value.map(|value| (name.clone(), Reply::Bulk(value))));
+        allowance::reserve(0).map_err(Reply::from)?;
         searcher.budget.spend(64)?;
         searcher.budget.allow(bytes)
     };

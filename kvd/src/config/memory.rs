@@ -15,8 +15,12 @@ const CGROUP_PART: u64 = 2;
 /// The default where neither can be read.
 const UNKNOWN_DEFAULT: u64 = 1 << 30;
 
-/// The program, the log's cache and connections get this, or half of a small budget.
+/// The program, the log's cache and connections get this. With the pool of reads, they get at most
+/// half of the budget.
 const PROCESS_BYTES: usize = 48 << 20;
+
+/// The reads that are running share this part of the budget.
+pub(crate) const READ_POOL_PART: usize = 16;
 
 /// The allocator loses about this part of the table's share in partly used pages.
 const ALLOCATOR_PART: usize = 5;
@@ -65,7 +69,8 @@ impl MemoryPlan {
     /// The store's share. Explicit cache sizes hold even if they exceed the budget.
     pub(crate) fn store(&self, maxmemory: Option<usize>) -> Budget {
         let total = self.total(maxmemory);
-        let rest = total.saturating_sub(self.engine.saturating_add(PROCESS_BYTES.min(total / 2)));
+        let process = (PROCESS_BYTES + total / READ_POOL_PART).min(total / 2);
+        let rest = total.saturating_sub(self.engine.saturating_add(process));
         let rest = (rest - rest / ALLOCATOR_PART)
             .max(total / 8)
             .max(TABLE_BYTES_MIN);
@@ -175,19 +180,19 @@ mod tests {
 
     #[test]
     fn a_small_budget_lowers_the_engines_default() {
-        assert_eq!(plan(&[("maxmemory", "1gb")]), ([755, 755, 503], vec![]));
+        assert_eq!(plan(&[("maxmemory", "1gb")]), ([704, 704, 469], vec![]));
         let lowered = vec![("cache_size".to_owned(), (16 * MIB).to_string())];
-        assert_eq!(plan(&[("maxmemory", "128mb")]), ([51, 51, 34], lowered));
+        assert_eq!(plan(&[("maxmemory", "128mb")]), ([44, 44, 29], lowered));
     }
 
     #[test]
     fn explicit_cache_sizes_hold() {
         let (sizes, options) =
             plan(&[("maxmemory", "256mb"), ("backend-opt", "cache-size=128MiB")]);
-        assert_eq!((sizes, options.len()), ([64, 64, 42], 1));
+        assert_eq!((sizes, options.len()), ([51, 51, 34], 1));
         let (sizes, _) = plan(&[("maxmemory", "128mb"), ("read-cache-bytes", "200mb")]);
-        assert_eq!(sizes, [212, 200, 12]);
+        assert_eq!(sizes, [211, 200, 11]);
         let (sizes, _) = plan(&[("maxmemory", "1gb"), ("read-cache-bytes", "0")]);
-        assert_eq!(sizes, [755, 0, 503]);
+        assert_eq!(sizes, [704, 0, 469]);
     }
 }

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use crate::allowance;
 use crate::command::args::{error, integer, is_word, syntax_error};
 use crate::resp::Reply;
 use crate::result_limit::ResultSize;
@@ -93,6 +94,7 @@ impl Sample {
     pub(crate) fn size(self, len: u64) -> Result<usize, Reply> {
         let size = if self.is_all(len) { len } else { self.count };
         ResultSize::new(size, 0)?;
+        allowance::reserve(size as usize * size_of::<Reply>())?;
         Ok(size as usize)
     }
 

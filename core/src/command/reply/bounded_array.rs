@@ -2,6 +2,7 @@
 //!
 //! A longer reply becomes an error, because a disconnected client could not learn the outcome.
 
+use crate::allowance;
 use crate::command::table::spec::REPLY_BYTES_MAX;
 use crate::command::{Call, Failure};
 use crate::resp::Reply;
@@ -48,7 +49,7 @@ impl BoundedArray {
         let part = part.into();
         self.room = self.room.checked_sub(part.bytes()).ok_or_else(too_long)?;
         self.parts.push(part);
-        Ok(())
+        Ok(allowance::reserve(0)?)
     }
 
     pub(crate) fn finish(self) -> Reply {

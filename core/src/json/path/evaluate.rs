@@ -7,6 +7,7 @@ use super::pattern::Pattern;
 use super::syntax::{
     Comparison, Condition, MATCHES_MAX, Operand, PathError, Selector, Step, WORK_MAX,
 };
+use crate::allowance;
 use crate::json::Value;
 use crate::work::Work;
 
@@ -102,7 +103,8 @@ impl Evaluator {
             let before = matches.len();
             self.apply(selector, value, root, matches)?;
             self.spend(1 + matches.len() - before)?;
-            if matches.len() > MATCHES_MAX {
+            let has_grown = matches.len() > before;
+            if matches.len() > MATCHES_MAX || has_grown && allowance::reserve(0).is_err() {
                 return Err(PathError::TooManyMatches);
             }
         }

@@ -9,6 +9,7 @@ use std::ops::{ControlFlow, Range};
 
 use bytes::{Buf, BufMut};
 
+use crate::allowance;
 use crate::keyspace::collection::{Collection, Entry, Tree, damaged};
 use crate::keyspace::{Expire, Failure, Kind, Txn, View, What};
 use crate::level::DATA_TYPES_LEVEL;
@@ -181,6 +182,8 @@ pub(crate) fn visit_chunks(
             };
             let wanted = &piece[..piece.len().min(end - at)];
             Work::Read.count(wanted.len());
+            // Zeros come without an access to the store.
+            allowance::reserve(0).map_err(crate::storage::Error::from)?;
             if out(wanted).is_break() {
                 return Ok(());
             }

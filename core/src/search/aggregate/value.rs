@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
+use crate::allowance;
 use crate::resp::number::parse_double;
 use crate::resp::{Reply, refusal};
 use crate::search::number;
@@ -177,7 +178,7 @@ impl Budget {
             let max = self.max;
             return refusal(format!("ERR the aggregation needs more than {max} bytes"));
         }
-        Ok(())
+        Ok(allowance::reserve(bytes)?)
     }
 
     pub(super) fn take(&mut self, bytes: usize) -> Result<(), Reply> {

@@ -3,6 +3,7 @@
 use std::cell::Cell;
 use std::time::Duration;
 
+use crate::allowance;
 use crate::resp::{Reply, refusal};
 use crate::search::error::SearchError;
 
@@ -17,6 +18,11 @@ const BYTES_MAX: usize = 256 << 20;
 
 /// The clock is read after about this many rows.
 const ROWS_PER_CHECK: usize = 8192;
+
+/// The error of a query whose time is over, in Redis's words.
+pub fn timed_out() -> Reply {
+    Reply::error("Timeout limit was reached")
+}
 
 pub(crate) struct Budget<'a> {
     elapsed: &'a dyn Fn() -> Duration,
@@ -34,6 +40,7 @@ impl<'a> Budget<'a> {
             Some(0) => TIME_MAX,
             Some(ms) => Duration::from_millis(ms).min(TIME_MAX),
         };
+        allowance::limit_time(time_max);
         Budget {
             elapsed,
             time_max,
@@ -57,12 +64,12 @@ impl<'a> Budget<'a> {
         Ok(())
     }
 
-    /// Reads the clock, and fails if the time is over.
+    /// Reads the clock, and fails if the time is over or the query was stopped.
     pub(in crate::search) fn check_time(&self) -> Result<(), Reply> {
         if !self.has_time() {
-            return refusal("Timeout limit was reached");
+            return Err(timed_out());
         }
-        Ok(())
+        Ok(allowance::reserve(0)?)
     }
 
     /// Fails unless there is room for `bytes` more.

@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 use super::pins::{Kind, Pin};
 use super::{Shared, Store};
+use crate::allowance;
 use crate::storage::before_images::SHORT_GETS;
 use crate::storage::snapshot::Snapshot;
 use crate::storage::{Engine, EngineView, Flow, Mark, Range, Read, Result, SharedValue, ShortKey};
@@ -202,13 +203,46 @@ impl Read for ReadView {
 
     fn share(&self, key: &[u8]) -> Option<SharedValue> {
         match &self.source {
-            Source::View(snapshot, _) => snapshot.share(key),
+            // A stopped read then calls `get`, which fails.
+            Source::View(snapshot, _) if allowance::reserve(0).is_ok() => snapshot.share(key),
             // A pinned reader must count its reads, and the other has no table.
             _ => None,
         }
     }
 
     fn get(&self, key: &[u8], out: &mut dyn FnMut(&[u8])) -> Result<bool> {
+        if !allowance::is_on() {
+            return self.get_unmetered(key, out);
+        }
+        let mut allowed = Ok(());
+        let found = allowance::excluding(|| {
+            self.get_unmetered(key, &mut |value| {
+                // The engine may hold a copy, and the read may take another.
+                let show = || allowance::reserve(2 * value.len()).map(|()| out(value));
+                allowed = allowance::including(show);
+            })
+        })?;
+        Ok(allowed.map(|()| found)?)
+    }
+
+    fn scan(&self, range: Range<'_>, out: &mut dyn FnMut(&[u8], &[u8]) -> Flow) -> Result<()> {
+        if !allowance::is_on() {
+            return self.scan_unmetered(range, out);
+        }
+        allowance::excluding(|| {
+            self.scan_unmetered(range, &mut |key, value| {
+                allowance::including(|| {
+                    allowance::reserve(0).map_or(Flow::Stop, |()| out(key, value))
+                })
+            })
+        })?;
+        Ok(allowance::reserve(0)?)
+    }
+}
+
+impl ReadView {
+    #[inline]
+    fn get_unmetered(&self, key: &[u8], out: &mut dyn FnMut(&[u8])) -> Result<bool> {
         match &self.source {
             Source::View(snapshot, view) => self.shared.get_through(snapshot, &**view, key, out),
             Source::Newer(view) => view.get(key, out),
@@ -226,7 +260,11 @@ impl Read for ReadView {
         }
     }
 
-    fn scan(&self, range: Range<'_>, out: &mut dyn FnMut(&[u8], &[u8]) -> Flow) -> Result<()> {
+    fn scan_unmetered(
+        &self,
+        range: Range<'_>,
+        out: &mut dyn FnMut(&[u8], &[u8]) -> Flow,
+    ) -> Result<()> {
         let (snapshot, engine, pin) = match &self.source {
             Source::View(snapshot, view) => return snapshot.scan(&**view, range, out),
             Source::Newer(view) => return view.scan(range, out),

@@ -3,6 +3,9 @@
 //! Values and cache pages are allocated and freed on different threads, which fragments glibc's
 //! heaps and is slower there. The workspace's `Cargo.toml` explains the page size on arm64.
 
+use std::ffi::CStr;
+use std::ptr;
+
 use tikv_jemallocator::Jemalloc;
 
 #[global_allocator]
@@ -25,3 +28,31 @@ struct Options(*const std::ffi::c_char);
 
 #[expect(unsafe_code, reason = "what it points to never changes")]
 unsafe impl Sync for Options {}
+
+/// The bytes that this thread has allocated, less those that it has freed.
+#[expect(
+    unsafe_code,
+    reason = "jemalloc keeps a thread's counters in place while it runs"
+)]
+pub(crate) fn thread_bytes() -> i64 {
+    thread_local! {
+        static COUNTERS: [*const u64; 2] =
+            [counter(c"thread.allocatedp"), counter(c"thread.deallocatedp")];
+    }
+    // Volatile, because the compiler assumes that an allocation changes no visible memory.
+    COUNTERS.with(|[allocated, freed]| unsafe {
+        allocated
+            .read_volatile()
+            .wrapping_sub(freed.read_volatile()) as i64
+    })
+}
+
+/// Points to a constant if jemalloc lacks the counter.
+#[expect(unsafe_code, reason = "jemalloc writes at most `size` bytes")]
+fn counter(name: &CStr) -> *const u64 {
+    static ABSENT: u64 = 0;
+    let (mut counter, mut size) = (&raw const ABSENT, size_of::<*const u64>());
+    let out = (&raw mut counter).cast();
+    unsafe { tikv_jemalloc_sys::mallctl(name.as_ptr(), out, &raw mut size, ptr::null_mut(), 0) };
+    counter
+}

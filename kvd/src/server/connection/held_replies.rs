@@ -1,4 +1,4 @@
-//! Sends the replies of reads from memory or from the spool.
+//! Sends replies from memory or from the spool.
 
 use kvd_core::command::session::effect::ReplyMode;
 use kvd_core::resp::Reply;
@@ -9,6 +9,36 @@ use crate::node::SpooledPiece;
 use crate::server::replies::{HeldReply, Piece};
 
 impl Connection {
+    /// Sends the replies of writes or of a transaction, which a slow client must not keep in memory.
+    /// Returns the slots of `order` that it has answered.
+    pub(super) async fn send_large(
+        &mut self,
+        replies: Vec<Reply>,
+        order: &[Option<Reply>],
+    ) -> Result<usize, Disconnected> {
+        let held = self
+            .shared
+            .reader
+            .hold(replies, self.session.protocol)
+            .await;
+        self.claim = None;
+        self.send_in_order(held, order).await
+    }
+
+    /// Sends each reply after the known ones before it. Returns the slots that it has answered.
+    pub(super) async fn send_in_order(
+        &mut self,
+        replies: Vec<HeldReply>,
+        order: &[Option<Reply>],
+    ) -> Result<usize, Disconnected> {
+        let mut next = 0;
+        for reply in replies {
+            next += self.put_known(&order[next..]) + 1;
+            self.send_held(reply).await?;
+        }
+        Ok(next)
+    }
+
     /// Returns when little output is left. No push message can come between the pieces, because
     /// only this task writes them.
     pub(super) async fn send_held(&mut self, held: HeldReply) -> Result<(), Disconnected> {

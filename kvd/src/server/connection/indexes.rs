@@ -81,7 +81,7 @@ async fn read_as(
         ..request.clone()
     };
     match reader
-        .read_together(session, vec![read], Watched::new())
+        .read_together(session, vec![read], Watched::new(), &reader.pool.claim())
         .await
         .1
     {

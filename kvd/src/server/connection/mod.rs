@@ -45,6 +45,7 @@ use self::slots::Placer;
 use self::socket::{Disconnected, Socket};
 use super::clients::ClientEntry;
 use super::lobby::EarlyInput;
+use super::reads::Claim;
 use super::request::Request;
 use super::session::Session;
 use super::shared::Shared;
@@ -54,7 +55,7 @@ use crate::push::Overflow;
 /// When the server stops, requests that are already on their way get this long to arrive.
 const STOP_GRACE: Duration = Duration::from_millis(100);
 
-/// A blocking command gets this long to finish after the client has closed its writing side. The
+/// A blocking command or a query gets this long after the client has closed its writing side. The
 /// server cannot tell a client that still waits for replies from one that is gone.
 const HALF_CLOSE_GRACE: Duration = Duration::from_secs(1);
 
@@ -70,6 +71,8 @@ pub(super) struct Connection {
     batch: Batch,
     /// The most requests of one proposal: a few more than apply last executed of a longer one.
     window: usize,
+    /// The memory of a transaction's reads, until its reply has a place.
+    claim: Option<Claim>,
     affinity: Affinity,
 }
 
@@ -93,6 +96,7 @@ impl Connection {
             confirmation: Ok(()),
             batch: Batch::default(),
             window: usize::MAX,
+            claim: None,
             affinity: Affinity::home(),
         }
     }

@@ -16,6 +16,7 @@ use super::redirect::{redirect_target, redirected};
 use super::slots::Hold;
 use super::socket::Disconnected;
 use crate::node::ReadLevel;
+use crate::server::replies::OWN_BYTES;
 use crate::server::request::{Args, Ranges, Request};
 use crate::server::session::Transaction;
 
@@ -208,9 +209,14 @@ impl Connection {
         self.update_input_limits();
         let failed = reply.as_ref().is_some_and(Reply::is_error);
         self.finish_session(&request, failed, started.elapsed());
-        if let Some(reply) = reply {
-            self.put(&reply);
+        match reply {
+            Some(reply) if is_exec && reply.bytes() > OWN_BYTES => {
+                Box::pin(self.send_large(vec![reply], &[None])).await?;
+            }
+            Some(reply) => self.put(&reply),
+            None => {}
         }
+        self.claim = None;
         self.socket.flush_if_large().await
     }
 

@@ -2,10 +2,10 @@
 
 use tokio::time::Instant;
 
-use super::Connection;
 use super::batch::Batch;
 use super::slots::Hold;
 use super::socket::Disconnected;
+use super::{Connection, HALF_CLOSE_GRACE};
 use crate::server::proposed::BatchError;
 use crate::server::replies::OWN_BYTES;
 
@@ -26,11 +26,16 @@ impl Connection {
                 self.socket.flush_if_large().await?;
                 continue;
             }
-            let (mut left, replies) = self
+            let has_query = requests.iter().any(|request| request.spec.is_query());
+            let read = self
                 .shared
                 .reader
-                .read_some(&mut self.session, requests, may_inline)
-                .await;
+                .read_some(&mut self.session, requests, may_inline);
+            let (mut left, replies) = if has_query {
+                Box::pin(self.socket.while_connected(read, HALF_CLOSE_GRACE)).await?
+            } else {
+                read.await
+            };
             if matches!(replies, Err(BatchError::Misplaced)) {
                 Box::pin(hold.back_off()).await;
                 Box::pin(
@@ -47,10 +52,7 @@ impl Connection {
             let has_failed = |n: usize| replies[n].is_error();
             self.count(&left[..replies.len()], has_failed, started);
             left.drain(..replies.len());
-            for reply in replies {
-                next += self.put_known(&order[next..]) + 1;
-                self.send_held(reply).await?;
-            }
+            next += self.send_in_order(replies, &order[next..]).await?;
             requests = left;
         }
         self.put_known(&order[next..]);

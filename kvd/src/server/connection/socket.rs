@@ -381,6 +381,34 @@ impl Socket {
         }
     }
 
+    /// Like [`unless_gone`](Self::unless_gone), for work that ends by itself. It reads only a little
+    /// ahead, so that a long pipeline keeps its backpressure.
+    pub(super) async fn while_connected<T>(
+        &mut self,
+        work: impl Future<Output = T>,
+        grace: Duration,
+    ) -> Result<T, Disconnected> {
+        let gone = async {
+            tokio::time::sleep(READ_AHEAD_AFTER).await;
+            while !self.eof {
+                let bytes_max = INPUT_KEPT.min(self.query_bytes_max / 2);
+                if self
+                    .transfer(self.unprocessed_bytes() < bytes_max)
+                    .await
+                    .is_err()
+                {
+                    return;
+                }
+            }
+            tokio::time::sleep(grace).await;
+        };
+        tokio::select! {
+            biased;
+            done = work => Ok(done),
+            () = gone => Err(Disconnected),
+        }
+    }
+
     /// Writes the remaining replies and shuts the stream down.
     ///
     /// Closing with unread input resets the connection, which destroys replies in flight. So the

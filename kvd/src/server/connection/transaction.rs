@@ -117,9 +117,10 @@ impl Connection {
                     .await;
                 (requests, replies)
             } else if watches || !requests.is_empty() {
+                let claim = self.claim.insert(self.shared.reader.pool.claim());
                 self.shared
                     .reader
-                    .read_together(&mut self.session, requests, watched.clone())
+                    .read_together(&mut self.session, requests, watched.clone(), claim)
                     .await
             } else {
                 (requests, Ok(Vec::new()))

@@ -11,6 +11,7 @@ use super::slots::Hold;
 use super::socket::Disconnected;
 use crate::server::host::internal;
 use crate::server::proposed::{BatchError, Extent};
+use crate::server::replies::OWN_BYTES;
 use crate::server::session::Watched;
 use crate::server::stats::failures;
 use crate::server::writes::Division;
@@ -69,9 +70,17 @@ impl Connection {
             }
             self.count(done, failures(&replies), started);
             // The replies go out before the next part, because they may be large.
-            for (request, reply) in requests.drain(..replies.len()).zip(replies) {
-                next += self.put_known(&order[next..]) + 1;
-                self.put(&request.shaped(reply, self.session.protocol));
+            let is_large = replies.iter().map(Reply::bytes).sum::<usize>() > OWN_BYTES;
+            let protocol = self.session.protocol;
+            let answered = requests.drain(..replies.len()).zip(replies);
+            let replies = answered.map(|(request, reply)| request.shaped(reply, protocol));
+            if is_large {
+                next += Box::pin(self.send_large(replies.collect(), &order[next..])).await?;
+            } else {
+                for reply in replies {
+                    next += self.put_known(&order[next..]) + 1;
+                    self.put(&reply);
+                }
                 self.socket.flush_if_large().await?;
             }
             hold = Hold::default();

@@ -202,6 +202,10 @@ impl<'a> Info<'a> {
         }
         self.field("reply_memory_bytes", replies.leased_bytes());
         self.field("reply_spool_bytes", replies.spooled_bytes());
+        let pool = &self.shared.reader.pool;
+        self.field("read_memory_bytes", pool.reserved_bytes());
+        self.field("oversized_reads", u8::from(pool.has_oversized()));
+        self.field("read_memory_waits", pool.waits());
         self.field("maxmemory_policy", "noeviction");
         // `used_memory` is the resident size, so the ratio is 1 by definition.
         self.field("mem_fragmentation_ratio", "1.00");

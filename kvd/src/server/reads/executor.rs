@@ -6,14 +6,15 @@ use std::time::Duration;
 use bytes::Bytes;
 use kvd_core::command::data::search::{QueryContext, run_query};
 use kvd_core::command::replicated::acl::User;
-use kvd_core::command::{Call, Flags, REPLY_BYTES_MAX};
-use kvd_core::keyspace::{Db, Lookups};
+use kvd_core::command::{Call, Flags, REPLY_BYTES_MAX, Spec};
+use kvd_core::keyspace::{Db, Lookups, View};
 use kvd_core::level::Redis;
 use kvd_core::resp::{Protocol, Reply};
-use kvd_core::{command, storage};
+use kvd_core::{allowance, command, storage};
 use tokio::time::Instant;
 
 use super::failed;
+use super::pool::Reservation;
 use crate::access::{Access, Caller};
 use crate::node::Reading;
 use crate::push::ScriptReads;
@@ -31,12 +32,8 @@ const SLOW_TIME_MAX: Duration = Duration::from_millis(100);
 pub(super) struct Seen {
     /// A watched key has changed.
     pub(super) aborted: bool,
-    /// The first request, or the transaction, has to cache a script.
-    pub(super) needs_log: bool,
-    /// The reply of the first request has to be spooled.
-    pub(super) needs_worker: bool,
-    /// The first request is a query that needs a later view.
-    pub(super) must_wait: bool,
+    /// Why the first request, or the transaction, has to run again.
+    pub(super) obstacle: Option<Obstacle>,
     pub(super) script_reads: ScriptReads,
     pub(super) missed: Vec<(Db, Bytes)>,
     pub(super) replies: Vec<HeldReply>,
@@ -44,7 +41,19 @@ pub(super) struct Seen {
     pub(super) met_due: bool,
 }
 
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Obstacle {
+    /// It has to cache a script.
+    NeedsLog,
+    /// Its reply has to be spooled.
+    NeedsWorker,
+    NeedsMemory,
+    /// It is a query that needs a later view.
+    MustWait,
+}
+
 pub(super) struct ReadOptions {
+    pub(super) memory: Arc<Reservation>,
     pub(super) caller: Option<Arc<Caller>>,
     pub(super) seed: u64,
     pub(super) together: bool,
@@ -59,7 +68,7 @@ pub(super) struct ReadOptions {
     pub(super) tracks_scripts: bool,
     /// For queries: the client's user if it is restricted, and when the first request arrived.
     pub(super) user: Option<Arc<User>>,
-    pub(super) arrived: Option<Instant>,
+    pub(super) arrived: Instant,
 }
 
 pub(crate) struct ReadExecutor {
@@ -88,7 +97,7 @@ impl ReadExecutor {
         if seen.aborted {
             return Ok(seen);
         }
-        let mut collector = Collector::new(&self.replies, reading, protocol, how.may_block);
+        let mut collector = Collector::new(&self.replies, Some(reading), protocol, how.may_block);
         let (mut transaction_bytes, mut slow_began) = (0, None);
         for (n, request) in requests.iter().enumerate() {
             let view = reading.database(request.db).map_err(failed)?;
@@ -97,52 +106,37 @@ impl ReadExecutor {
                 seed: how.seed.wrapping_add(n as u64),
                 room: REPLY_BYTES_MAX.saturating_sub(transaction_bytes),
             };
-            let mut keep = |reply: Reply| {
-                if together {
-                    transaction_bytes += reply.bytes();
-                    return Some(reply.into());
+            if request.spec.is_query() || request.spec.has(Flags::INTERPRETED) {
+                slow_began.get_or_insert_with(Instant::now);
+            }
+            let answered = allowance::within(how.memory.clone(), transaction_bytes, || {
+                if request.spec.is_streamed() && !together {
+                    let held = collector.stream(request.spec, &call, &view)?;
+                    return Ok(held.ok_or(Obstacle::NeedsWorker));
                 }
-                collector.keep(request.shaped(reply, protocol))
-            };
-            let held = if request.spec.is_streamed() && !together {
-                collector.stream(request.spec, &call, &view)?
-            } else if request.spec.is_query() {
-                let began = how.arrived.filter(|_| n == 0).unwrap_or_else(Instant::now);
-                slow_began.get_or_insert_with(Instant::now);
-                let context = QueryContext {
-                    protocol,
-                    user: how.user.as_deref(),
-                    elapsed: &|| began.elapsed(),
-                };
-                let Some(reply) = run_query(request.spec, &call, &view, context)? else {
-                    seen.must_wait = n == 0;
+                let on = (reading, &view);
+                let built =
+                    self.build(request.spec, &call, on, how, n == 0, &mut seen.script_reads)?;
+                Ok::<_, storage::Error>(built.and_then(|reply| {
+                    // The reply stays in memory while it is spooled.
+                    allowance::reserve(0).map_err(|_| Obstacle::NeedsMemory)?;
+                    if together {
+                        transaction_bytes += reply.bytes();
+                        return Ok(reply.into());
+                    }
+                    collector
+                        .keep(request.shaped(reply, protocol))
+                        .ok_or(Obstacle::NeedsWorker)
+                }))
+            });
+            let held = match answered.unwrap_or(Ok(Err(Obstacle::NeedsMemory)))? {
+                Ok(held) => held,
+                Err(obstacle) if together || n == 0 => {
+                    seen.replies.clear();
+                    seen.obstacle = Some(obstacle);
                     break;
-                };
-                keep(reply)
-            } else if !request.spec.has(Flags::INTERPRETED) {
-                keep(command::run_read(request.spec, &call, &view)?)
-            } else if how.may_log
-                && !(how.has_cached && (together || n == 0))
-                && scripting::adds_script(request.spec, call.args, &view)?
-            {
-                seen.needs_log = together || n == 0;
-                break;
-            } else {
-                reading.become_long();
-                slow_began.get_or_insert_with(Instant::now);
-                let context = ScriptContext {
-                    caller: how.caller.as_deref(),
-                    lists_reads: how.tracks_scripts && view.redis() >= Redis::V7_4,
-                    audience: self.host.audience(),
-                    access: &self.access,
-                };
-                let (reply, reads) = self.scripts.read(request.spec, &call, context, &view)?;
-                seen.script_reads.merge(&reads);
-                keep(reply)
-            };
-            let Some(held) = held else {
-                seen.needs_worker = n == 0;
-                break;
+                }
+                Err(_) => break,
             };
             seen.replies.push(held);
             seen.lookups.hits += view.lookups().hits;
@@ -159,5 +153,47 @@ impl ReadExecutor {
             }
         }
         Ok(seen)
+    }
+
+    /// Executes a read whose reply is built in memory.
+    fn build(
+        &self,
+        spec: &'static Spec,
+        call: &Call<'_>,
+        (reading, view): (&Reading, &View<'_>),
+        how: &ReadOptions,
+        is_first: bool,
+        script_reads: &mut ScriptReads,
+    ) -> Result<Result<Reply, Obstacle>, storage::Error> {
+        if spec.is_query() {
+            let began = if is_first {
+                how.arrived
+            } else {
+                Instant::now()
+            };
+            let context = QueryContext {
+                protocol: how.protocol,
+                user: how.user.as_deref(),
+                elapsed: &|| began.elapsed(),
+            };
+            return Ok(run_query(spec, call, view, context)?.ok_or(Obstacle::MustWait));
+        }
+        if !spec.has(Flags::INTERPRETED) {
+            return command::run_read(spec, call, view).map(Ok);
+        }
+        let is_cached = how.has_cached && (how.together || is_first);
+        if how.may_log && !is_cached && scripting::adds_script(spec, call.args, view)? {
+            return Ok(Err(Obstacle::NeedsLog));
+        }
+        reading.become_long();
+        let context = ScriptContext {
+            caller: how.caller.as_deref(),
+            lists_reads: how.tracks_scripts && view.redis() >= Redis::V7_4,
+            audience: self.host.audience(),
+            access: &self.access,
+        };
+        let (reply, reads) = self.scripts.read(spec, call, context, view)?;
+        script_reads.merge(&reads);
+        Ok(Ok(reply))
     }
 }

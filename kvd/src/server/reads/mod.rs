@@ -1,9 +1,10 @@
-//! Clients' reads: `views` checks each view, `permits` limits the workers, and `executor` runs the
-//! commands. The [`Reader`] repeats these steps until the replies stand.
+//! Clients' reads: `views` checks each view, `permits` limits the workers, `pool` their memory, and
+//! `executor` runs the commands. The [`Reader`] repeats these steps until the replies stand.
 
 mod executor;
 pub(super) mod local;
 mod permits;
+mod pool;
 mod views;
 
 use std::sync::Arc;
@@ -13,17 +14,18 @@ use derive_new::new;
 use kvd_core::command::Flags;
 use kvd_core::command::replicated::eval::{ScriptOperation, caching_command};
 use kvd_core::level::CACHING_LEVEL;
-use kvd_core::resp::Reply;
+use kvd_core::resp::{Protocol, Reply};
 use tokio::time::{Instant, sleep};
 
 pub(super) use self::executor::ReadExecutor;
-use self::executor::ReadOptions;
+use self::executor::{Obstacle, ReadOptions};
 use self::permits::Permit;
+pub(super) use self::pool::{Claim, ReadPool};
 pub(super) use self::views::{ReadAttempts, Views, failed};
 use super::host::{Condition, Host};
 use super::logins::Logins;
 use super::proposed::BatchError;
-use super::replies::{HeldReply, ReplyStore};
+use super::replies::{Collector, HeldReply, ReplyStore};
 use super::request::Request;
 use super::session::{Session, Watched};
 use super::writes::Writer;
@@ -55,6 +57,7 @@ pub(crate) struct Reader {
     logins: Arc<Logins>,
     writer: Arc<Writer>,
     pub(super) views: Views,
+    pub(super) pool: Arc<ReadPool>,
     executor: Arc<ReadExecutor>,
 }
 
@@ -63,19 +66,40 @@ impl Reader {
         &self.executor.replies
     }
 
-    /// Executes the reads of a transaction.
+    /// Finds a place for large replies that were built elsewhere: shared memory, or else the spool.
+    pub(super) async fn hold(&self, replies: Vec<Reply>, protocol: Protocol) -> Vec<HeldReply> {
+        let store = self.replies().clone();
+        if replies.iter().map(Reply::bytes).sum::<usize>() <= store.room() {
+            return replies
+                .into_iter()
+                .map(|reply| store.leasing(reply))
+                .collect();
+        }
+        let permit = self.views.worker_reads.permit().await;
+        let held = env::blocking(&*self.env.workers, move || {
+            let (_permit, mut collector) = (permit, Collector::new(&store, None, protocol, true));
+            replies
+                .into_iter()
+                .map(|reply| collector.keep(reply))
+                .collect()
+        });
+        held.await.flatten().expect("a worker may spool")
+    }
+
+    /// Executes the reads of a transaction. `claim` then covers the replies.
     pub(super) async fn read_together(
         &self,
         session: &mut Session,
         requests: Vec<Request>,
         watched: Watched,
+        claim: &Claim,
     ) -> (Vec<Request>, Result<Vec<Reply>, BatchError>) {
         let built = |held| match held {
             HeldReply::Built(reply, _) => reply,
             HeldReply::Encoded(_) => unreachable!("a transaction has no collector"),
         };
         let (requests, replies) = self
-            .read(session, requests, watched, Mode::Transaction)
+            .read(session, requests, watched, Mode::Transaction, claim)
             .await;
         (
             requests,
@@ -95,6 +119,7 @@ impl Reader {
             requests,
             Watched::new(),
             Mode::Pipeline { needs_worker },
+            &self.pool.claim(),
         )
         .await
     }
@@ -106,6 +131,7 @@ impl Reader {
         mut requests: Vec<Request>,
         mut watched: Watched,
         mode: Mode,
+        claim: &Claim,
     ) -> (Vec<Request>, Result<Vec<HeldReply>, BatchError>) {
         let together = mode == Mode::Transaction;
         // A local read in a transaction must not weaken the consistency of the others.
@@ -128,7 +154,7 @@ impl Reader {
         let mut has_cached = false;
         let mut attempts = ReadAttempts::new(level);
         let has_query = requests.iter().any(|request| request.spec.is_query());
-        let arrived = has_query.then(Instant::now);
+        let arrived = Instant::now();
         loop {
             let inline = cheap && self.host.reads_are_fast();
             let (reading, permit) = match self
@@ -140,6 +166,7 @@ impl Reader {
                 Err(error) => return (requests, Err(error)),
             };
             let how = ReadOptions {
+                memory: claim.reservation(),
                 caller: session.script_caller(requests.iter()),
                 seed: self.env.random.next(),
                 together,
@@ -171,9 +198,20 @@ impl Reader {
             };
             match outcome {
                 Ok(seen) if attempts.must_repeat(seen.met_due) => {}
-                Ok(seen) if seen.must_wait => Box::pin(sleep(QUERY_POLL_INTERVAL)).await,
-                Ok(seen) if seen.needs_worker => cheap = false,
-                Ok(seen) if seen.needs_log => {
+                Ok(seen) if seen.obstacle == Some(Obstacle::MustWait) => {
+                    claim.release();
+                    Box::pin(sleep(QUERY_POLL_INTERVAL)).await;
+                }
+                Ok(seen) if seen.obstacle == Some(Obstacle::NeedsWorker) => cheap = false,
+                Ok(seen) if seen.obstacle == Some(Obstacle::NeedsMemory) => {
+                    match Box::pin(claim.wait(arrived)).await {
+                        Ok(()) => cheap = false,
+                        Err(error) if together => return (requests, Err(error.into())),
+                        Err(error) => return (requests, Ok(vec![error.into()])),
+                    }
+                }
+                Ok(seen) if seen.obstacle == Some(Obstacle::NeedsLog) => {
+                    claim.release();
                     let count = if together { requests.len() } else { 1 };
                     let logged = &requests[..count];
                     let has_level = self.host.ensure(Condition::Level("eval_ro", CACHING_LEVEL));

@@ -49,7 +49,7 @@ pub(crate) struct Views {
     routing: Arc<Routing>,
     scripts: Arc<Scripts>,
     #[new(default)]
-    worker_reads: WorkerReads,
+    pub(super) worker_reads: WorkerReads,
 }
 
 impl Views {

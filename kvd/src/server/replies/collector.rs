@@ -6,7 +6,7 @@ use derive_new::new;
 use kvd_core::command::{Call, ReplySink};
 use kvd_core::keyspace::View;
 use kvd_core::resp::{OutputBuffer, Protocol, Reply, refusal};
-use kvd_core::{command, storage};
+use kvd_core::{allowance, command, storage};
 
 use super::{
     BATCH_BYTES_MAX, BUDGET_DIVISOR, HeldReply, Lease, OWN_BYTES, Piece, Pieces, ReplyStore,
@@ -22,7 +22,8 @@ const AROUND_VALUE_BYTES: usize = 2 * OWN_BYTES;
 #[derive(new)]
 pub(in crate::server) struct Collector<'a> {
     store: &'a Arc<ReplyStore>,
-    reading: &'a Reading,
+    /// The view that the replies come from, if it is still open.
+    reading: Option<&'a Reading>,
     protocol: Protocol,
     may_block: bool,
     #[new(default)]
@@ -75,7 +76,7 @@ impl<'a> Collector<'a> {
         }
         // It is in memory anyway, so an error would save little.
         self.bytes += bytes;
-        self.finish(Err(HeldReply::Built(reply, Some(self.store.lease(bytes)))))
+        self.finish(Err(self.store.leasing(reply)))
     }
 
     /// Ends the reply that is being written. An error replaces it.
@@ -108,8 +109,10 @@ impl<'a> Collector<'a> {
             self.has_refused_to_block = true;
             return refusal("ERR the reply needs a worker");
         }
-        self.reading.become_long();
-        let error = match spool.write(&piece) {
+        if let Some(reading) = self.reading {
+            reading.become_long();
+        }
+        let error = match allowance::excluding(|| spool.write(&piece)) {
             Ok(spooled) => return Ok(Piece::Spooled(spooled)),
             Err(error) => error,
         };
@@ -135,6 +138,9 @@ impl ReplySink for Collector<'_> {
             Some(lease) => Piece::Memory(piece, lease),
             None => self.spool(piece)?,
         };
+        if let Piece::Memory(kept, _) = &piece {
+            allowance::hand_over(kept.len() + kept.spare_capacity());
+        }
         self.pieces.list.push(piece);
         Ok(())
     }

@@ -1,4 +1,4 @@
-//! Holds the replies of reads until their clients have taken them.
+//! Holds large replies until their clients have taken them.
 //!
 //! A read produces its whole reply before any of it is sent, so a slow client holds no view. Each
 //! connection has a little memory for that, and all share a part of the memory budget. The rest of a
@@ -79,6 +79,12 @@ impl ReplyStore {
         self.leased_bytes.fetch_add(bytes, Relaxed);
         let store = self.clone();
         Lease { store, bytes }
+    }
+
+    /// Keeps a reply in memory, even beyond the limit.
+    pub(super) fn leasing(self: &Arc<Self>, reply: Reply) -> HeldReply {
+        let lease = self.lease(reply.bytes());
+        HeldReply::Built(reply, Some(lease))
     }
 
     fn lease_within(self: &Arc<Self>, bytes: usize, divisor: usize) -> Option<Lease> {

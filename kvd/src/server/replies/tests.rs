@@ -28,7 +28,7 @@ fn array(bytes: usize) -> Reply {
 }
 
 fn keep(store: &Arc<ReplyStore>, reply: Reply, may_block: bool) -> Option<HeldReply> {
-    Collector::new(store, &reading(), Protocol::Resp2, may_block).keep(reply)
+    Collector::new(store, None, Protocol::Resp2, may_block).keep(reply)
 }
 
 fn bytes_of(held: HeldReply) -> Vec<u8> {
@@ -82,7 +82,7 @@ fn a_batch_ends_before_its_small_replies_need_the_spool() {
     let (store, reading) = (store(temp.path(), true), reading());
     for leased_by_others in [0, MIB] {
         let _others = store.lease(leased_by_others);
-        let mut collector = Collector::new(&store, &reading, Protocol::Resp2, true);
+        let mut collector = Collector::new(&store, Some(&reading), Protocol::Resp2, true);
         let mut held = Vec::new();
         while !collector.is_full() {
             held.push(collector.keep(array(50_000)).unwrap());

@@ -1,6 +1,7 @@
 //! LCS: the longest common subsequence of two strings, by dynamic programming. It keeps one row of
 //! lengths and one backtracking bit per cell.
 
+use crate::allowance;
 use crate::command::args::{error, integer, is_word, syntax_error};
 use crate::command::table::flag_sets::COSTLY;
 use crate::command::{Answer, Call, Group, Spec};
@@ -114,6 +115,7 @@ impl Table {
             return None;
         }
         Work::Written.count(cells);
+        allowance::reserve(cells / 8 + 4 * b.len()).ok()?;
         let mut table = Table {
             length: 0,
             shortens_a: vec![0; (a.len() * b.len()).div_ceil(64)],

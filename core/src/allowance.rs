@@ -1,0 +1,147 @@
+//! Stops a client's read when it needs more memory than it has been granted.
+//!
+//! The allocator says what the read's thread holds, so no command needs an estimate. That is checked at
+//! each access to the store. Code that allocates much between two accesses calls [`reserve`].
+//!
+//! A stopped read fails in whatever way is at hand, and its caller discards the result. Apply runs
+//! without an allowance, so none of this is replicated behaviour.
+
+use std::cell::{Cell, RefCell};
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use crate::resp::Reply;
+use crate::storage;
+
+/// Decides for one read.
+pub trait Allowance {
+    /// Whether the read may go on with this many bytes. It must not block.
+    fn allows(&self, bytes: usize) -> bool;
+
+    /// The read has a time limit, which counts from its arrival.
+    fn limit_time(&self, limit: Duration);
+}
+
+/// The read has to end.
+#[derive(Debug, Clone, Copy, thiserror::Error)]
+#[error("the read was stopped")]
+pub struct Stopped;
+
+impl From<Stopped> for Reply {
+    fn from(stopped: Stopped) -> Self {
+        Reply::error(format!("ERR {stopped}"))
+    }
+}
+
+impl From<Stopped> for storage::Error {
+    fn from(stopped: Stopped) -> Self {
+        storage::Error::new(storage::ErrorKind::Closed, stopped.to_string())
+    }
+}
+
+static THREAD_BYTES: OnceLock<fn() -> i64> = OnceLock::new();
+
+/// Sets the function for the bytes that the calling thread has allocated, less those that it has
+/// freed. Without one, only the arguments of [`reserve`] count.
+pub fn measure_with(thread_bytes: fn() -> i64) {
+    THREAD_BYTES.get_or_init(|| thread_bytes);
+}
+
+fn thread_bytes() -> i64 {
+    THREAD_BYTES.get().map_or(0, |read| read())
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Phase {
+    Off,
+    Running,
+    Stopped,
+}
+
+thread_local! {
+    static PHASE: Cell<Phase> = const { Cell::new(Phase::Off) };
+    /// The part of [`thread_bytes`] that is not the read's.
+    static OTHER_BYTES: Cell<i64> = const { Cell::new(0) };
+    static ALLOWANCE: RefCell<Option<Arc<dyn Allowance>>> = const { RefCell::new(None) };
+}
+
+/// Ends a read, also by a panic: the thread may apply an entry next.
+struct Ending;
+
+impl Drop for Ending {
+    fn drop(&mut self) {
+        PHASE.set(Phase::Off);
+        ALLOWANCE.set(None);
+    }
+}
+
+/// Runs a read that already holds `held_bytes`. Calls must not be nested.
+pub fn within<T>(
+    allowance: Arc<dyn Allowance>,
+    held_bytes: usize,
+    read: impl FnOnce() -> T,
+) -> Result<T, Stopped> {
+    let _ending = Ending;
+    ALLOWANCE.set(Some(allowance));
+    OTHER_BYTES.set(thread_bytes() - held_bytes as i64);
+    PHASE.set(Phase::Running);
+    let result = read();
+    (PHASE.get() == Phase::Running)
+        .then_some(result)
+        .ok_or(Stopped)
+}
+
+#[inline]
+pub(crate) fn is_on() -> bool {
+    PHASE.get() != Phase::Off
+}
+
+/// Fails unless the read may hold what it has, and `bytes` more.
+#[inline]
+pub fn reserve(bytes: usize) -> Result<(), Stopped> {
+    match PHASE.get() {
+        Phase::Off => Ok(()),
+        Phase::Running => ask(bytes),
+        Phase::Stopped => Err(Stopped),
+    }
+}
+
+fn ask(bytes: usize) -> Result<(), Stopped> {
+    let held = usize::try_from(thread_bytes() - OTHER_BYTES.get()).unwrap_or(0);
+    // Vectors grow in steps, and a result is copied into its reply.
+    let needed = bytes.saturating_add(held + held / 2);
+    if ALLOWANCE.with_borrow(|it| it.as_ref().is_none_or(|it| it.allows(needed))) {
+        return Ok(());
+    }
+    PHASE.set(Phase::Stopped);
+    Err(Stopped)
+}
+
+pub(crate) fn limit_time(limit: Duration) {
+    ALLOWANCE.with_borrow(|it| it.iter().for_each(|it| it.limit_time(limit)));
+}
+
+/// The read has passed these bytes to an owner that has its own limit.
+pub fn hand_over(bytes: usize) {
+    OTHER_BYTES.set(OTHER_BYTES.get().wrapping_add(bytes as i64));
+}
+
+/// Runs code whose memory is not the read's, such as that of a cache.
+pub fn excluding<T>(run: impl FnOnce() -> T) -> T {
+    switch(-1);
+    let result = run();
+    switch(1);
+    result
+}
+
+/// Runs the read's own code from within [`excluding`].
+pub(crate) fn including<T>(run: impl FnOnce() -> T) -> T {
+    switch(1);
+    let result = run();
+    switch(-1);
+    result
+}
+
+fn switch(sign: i64) {
+    OTHER_BYTES.set(OTHER_BYTES.get().wrapping_add(sign * thread_bytes()));
+}
