@@ -25,6 +25,7 @@ const FIELDS: Table = &[
     ("kvd_reply_spool_bytes", "reply_spool_bytes", "Disk space of large replies that are not sent yet"),
     ("kvd_read_memory_bytes", "read_memory_bytes", "Memory that running reads have reserved from their pool"),
     ("kvd_read_memory_waits_total", "read_memory_waits", "Waits of reads for memory"),
+    ("kvd_push_memory_bytes", "push_memory_bytes", "Memory of the messages that subscribers have not received yet"),
     ("kvd_error_replies_total", "total_error_replies", "Error replies"),
     ("kvd_keyspace_hits_total", "keyspace_hits", "Reads that found their key"),
     ("kvd_keyspace_misses_total", "keyspace_misses", "Reads that did not find their key"),

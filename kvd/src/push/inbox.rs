@@ -12,11 +12,16 @@ use kvd_core::lock::Locked as _;
 use kvd_core::pubsub::Message;
 use tokio::time::Instant;
 
+use super::backlog::{PushBacklog, QueuedPush};
+
 /// The most bytes queued for one client, by default. As in Redis, a slower client is disconnected.
 pub const INBOX_BYTES_MAX: usize = 32 << 20;
 
 /// The memory overhead of a queued message.
 const PUSH_BYTES: usize = 128;
+
+/// A connection encodes about this much at a time. The rest stays shared with other receivers.
+const PIECE_BYTES: usize = 64 << 10;
 
 /// When a subscriber counts as too slow. As in Redis, a size of 0 is no limit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -72,7 +77,7 @@ pub enum Push {
 }
 
 impl Push {
-    fn bytes(&self) -> usize {
+    pub(super) fn bytes(&self) -> usize {
         PUSH_BYTES
             + match self {
                 Push::Message { pattern, message } => {
@@ -107,12 +112,15 @@ pub struct Inbox {
     unsent_bytes: AtomicUsize,
     /// Wakes the connection.
     wake: Arc<AtomicWaker>,
+    all: Arc<PushBacklog>,
 }
 
 #[derive(Default)]
 struct Waiting {
-    pushes: VecDeque<Push>,
+    pushes: VecDeque<QueuedPush>,
     bytes: usize,
+    /// The piece that the connection is writing.
+    sending: Vec<QueuedPush>,
     overflown: bool,
     /// The hard limit of the last Pub/Sub message among them. An invalidation must not undercut it.
     bytes_max: usize,
@@ -123,7 +131,7 @@ struct Waiting {
 impl Waiting {
     /// Whether the backlog has been above the soft limit for too long, now that `added` bytes join it.
     fn exceeds_soft(&mut self, limit: &OutputLimit, unsent_bytes: usize, added: usize) -> bool {
-        let before = unsent_bytes + self.bytes + self.pushes.front().map_or(0, Push::bytes);
+        let before = unsent_bytes + self.bytes;
         if before <= limit.soft_bytes {
             self.above_soft_since = None;
         }
@@ -146,7 +154,18 @@ impl Inbox {
             is_reading: AtomicBool::new(false),
             unsent_bytes: AtomicUsize::new(0),
             wake,
+            all: Arc::default(),
         }
+    }
+
+    /// The same, under the limit for all clients.
+    pub(crate) fn among(all: &Arc<PushBacklog>, wake: Arc<AtomicWaker>) -> Arc<Self> {
+        let inbox = Arc::new(Inbox {
+            all: all.clone(),
+            ..Inbox::new(wake)
+        });
+        all.register(&inbox);
+        inbox
     }
 
     /// Whether [`take`](Self::take) would return messages or an error.
@@ -157,8 +176,13 @@ impl Inbox {
     /// The number and the total size of the pending messages.
     pub(crate) fn backlog(&self) -> (usize, usize) {
         let waiting = self.waiting.locked();
-        let first = waiting.pushes.front().map_or(0, Push::bytes);
-        (waiting.pushes.len(), first + waiting.bytes)
+        (waiting.pushes.len(), waiting.bytes)
+    }
+
+    /// The size of the messages that the client keeps in memory.
+    pub(super) fn held_bytes(&self) -> usize {
+        let waiting = self.waiting.locked();
+        waiting.bytes + waiting.sending.iter().map(QueuedPush::bytes).sum::<usize>()
     }
 
     /// Records that the replies of all tracked reads are complete.
@@ -168,11 +192,11 @@ impl Inbox {
 
     /// Queues a message and wakes the connection. Never waits for the client.
     pub fn put(&self, push: Push) {
-        self.put_within(push, None);
+        self.put_within(self.all.add(push), None);
     }
 
     /// The same, under the limit for subscribers if there is one.
-    pub(super) fn put_within(&self, push: Push, limit: Option<&OutputLimit>) {
+    pub(super) fn put_within(&self, push: QueuedPush, limit: Option<&OutputLimit>) {
         let mut waiting = self.waiting.locked();
         if waiting.overflown {
             return;
@@ -185,19 +209,23 @@ impl Inbox {
             is_late =
                 limit.soft_bytes > 0 && waiting.exceeds_soft(limit, unsent_bytes, push.bytes());
         }
+        waiting.bytes += push.bytes();
+        waiting.pushes.push_back(push);
         // The first message is not counted, so a single one may exceed the limit.
-        if !waiting.pushes.is_empty() {
-            waiting.bytes += push.bytes();
-        }
-        if waiting.bytes > bytes_max || is_late {
-            *waiting = Waiting {
-                overflown: true,
-                ..Waiting::default()
-            };
-        } else {
-            waiting.pushes.push_back(push);
-        }
+        let is_over = waiting.bytes - waiting.pushes[0].bytes() > bytes_max || is_late;
         drop(waiting);
+        if is_over {
+            return self.overflow();
+        }
+        self.interrupt();
+    }
+
+    /// Drops all messages, now and in future, which closes the client.
+    pub(super) fn overflow(&self) {
+        *self.waiting.locked() = Waiting {
+            overflown: true,
+            ..Waiting::default()
+        };
         self.interrupt();
     }
 
@@ -234,15 +262,44 @@ impl Inbox {
     ///
     /// The inbox overflowed and its messages were dropped.
     pub fn take(&self) -> Result<VecDeque<Push>, Overflow> {
+        let (mut left, mut all) = (self.begin_delivery(), VecDeque::new());
+        loop {
+            let piece = self.next_piece(&mut left)?;
+            if piece.is_empty() {
+                return Ok(all);
+            }
+            all.extend(piece);
+        }
+    }
+
+    /// Returns the number of messages that the caller must now take with [`Self::next_piece`].
+    pub(crate) fn begin_delivery(&self) -> usize {
         // Cleared first, so that a concurrent `put` sets it again.
         self.any.store(false, SeqCst);
+        self.backlog().0
+    }
+
+    /// Takes some of the first `left` messages. Their memory counts until the next call.
+    pub(crate) fn next_piece(&self, left: &mut usize) -> Result<Vec<Push>, Overflow> {
         let mut waiting = self.waiting.locked();
         if waiting.overflown {
             return Err(Overflow);
         }
-        waiting.bytes = 0;
-        waiting.bytes_max = 0;
-        Ok(std::mem::take(&mut waiting.pushes))
+        waiting.sending.clear();
+        let before = waiting.bytes;
+        while *left > 0
+            && before - waiting.bytes < PIECE_BYTES
+            && let Some(push) = waiting.pushes.pop_front()
+        {
+            *left -= 1;
+            waiting.bytes -= push.bytes();
+            waiting.sending.push(push);
+        }
+        if waiting.pushes.is_empty() {
+            waiting.pushes = VecDeque::new();
+            waiting.bytes_max = 0;
+        }
+        Ok(waiting.sending.iter().map(QueuedPush::to_push).collect())
     }
 }
 

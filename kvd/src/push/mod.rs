@@ -3,6 +3,7 @@
 //! Messages go into a client's [`Inbox`]. Its connection writes them after the pending replies.
 
 mod awaited;
+mod backlog;
 mod events;
 mod inbox;
 mod monitor;
@@ -16,6 +17,7 @@ pub use topics::Topics;
 pub use tracking::{Noted, Reader, Tracking};
 
 pub(crate) use self::awaited::{AwaitedKeys, Queued};
+pub(crate) use self::backlog::PushBacklog;
 pub(crate) use self::inbox::{KeyFilter, OutputLimit};
 pub(crate) use self::monitor::Monitors;
 pub(crate) use self::tracking::probe::Probe;

@@ -12,6 +12,7 @@ use kvd_core::pubsub::{Family, Message};
 use kvd_core::resp::glob;
 
 use super::Monitors;
+use super::backlog::{PushBacklog, QueuedPush};
 use super::events::Events;
 use super::inbox::{Inbox, OutputLimit, Push};
 
@@ -25,6 +26,7 @@ pub struct Topics {
     /// The enabled keyspace notifications.
     events: AtomicU16,
     limit: Mutex<OutputLimit>,
+    pub(crate) backlog: Arc<PushBacklog>,
     pub(super) monitors: Monitors,
 }
 
@@ -75,12 +77,22 @@ impl Topics {
     /// Delivers one of the node's own messages, on any channel, to the clients whose id is `wanted`.
     pub(crate) fn publish_to(&self, message: &Message, wanted: impl Fn(u64) -> bool) -> usize {
         let limit = self.output_limit();
+        // The receivers of one channel or pattern come together, and share their message.
+        let mut last: Option<(Option<Bytes>, QueuedPush)> = None;
         self.for_each_receiver(message, wanted, |inbox, pattern| {
-            let push = Push::Message {
-                pattern: pattern.cloned(),
-                message: message.clone(),
-            };
-            inbox.put_within(push, Some(&limit));
+            let other = last.take_if(|(known, _)| known.as_ref() != pattern);
+            let (_, push) = last.get_or_insert_with(|| {
+                let push = Push::Message {
+                    pattern: pattern.cloned(),
+                    message: message.clone(),
+                };
+                let queued = match &other {
+                    Some((_, original)) => self.backlog.add_variant(push, original),
+                    None => self.backlog.add(push),
+                };
+                (pattern.cloned(), queued)
+            });
+            inbox.put_within(push.clone(), Some(&limit));
         })
     }
 
@@ -111,7 +123,7 @@ impl Topics {
         &self,
         message: &Message,
         wanted: impl Fn(u64) -> bool,
-        each: impl Fn(&Inbox, Option<&Bytes>),
+        mut each: impl FnMut(&Inbox, Option<&Bytes>),
     ) -> usize {
         let patterns = match message.shard {
             true => Arc::default(),

@@ -16,7 +16,7 @@ use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 use crate::env::Stream;
-use crate::push::Inbox;
+use crate::push::{Inbox, PushBacklog};
 use crate::server::cut_off::Reliance;
 use crate::server::listener::Port;
 use crate::server::logins::SharedLogin;
@@ -92,7 +92,13 @@ pub(crate) struct TrackingInfo {
 }
 
 impl ClientEntry {
-    pub(crate) fn new(id: u64, addr: String, port: &Port, stream: &Stream) -> Self {
+    pub(crate) fn new(
+        id: u64,
+        addr: String,
+        port: &Port,
+        stream: &Stream,
+        pushes: &Arc<PushBacklog>,
+    ) -> Self {
         let now = Instant::now();
         let waker = Arc::new(AtomicWaker::new());
         ClientEntry {
@@ -128,7 +134,7 @@ impl ClientEntry {
             killed: AtomicBool::new(false),
             login: SharedLogin::default(),
             reliance: Reliance::default(),
-            inbox: Arc::new(Inbox::new(waker.clone())),
+            inbox: Inbox::among(pushes, waker.clone()),
             waker,
         }
     }

@@ -78,6 +78,8 @@ impl Configurator {
         scripts.report_at_most(settings.redis_version);
         audience.topics.tell_events(settings.notify_keyspace_events);
         audience.topics.set_output_limit(settings.subscriber_limit);
+        let backlog = &audience.topics.backlog;
+        backlog.set_limit(self.replies.budget_bytes(), &settings.subscriber_limit);
         let tracking = &audience.tracking;
         tracking.limit_keys(settings.tracking_table_max_keys);
         self.access.log.set_limit(settings.acllog_max_len);
@@ -208,8 +210,8 @@ impl Configurator {
         if values.log_level != self.settings.get().log_level {
             (self.set_log_level)(values.log_level);
         }
-        self.pass_on(&values);
         self.replies.set_budget(self.host.reconfigure(&values));
+        self.pass_on(&values);
         self.settings.replace(values);
         for remark in remarks {
             tracing::warn!("CONFIG SET: {remark}");

@@ -229,7 +229,10 @@ impl Connection {
                 // The invalidations that an attempt causes must follow its reply.
                 () = pushed.then(|()| waiter.idle()) => {}
             }
-            self.deliver().ok().filter(|()| !self.session.closing)?;
+            let delivery = self.session.begin_delivery();
+            if self.session.closing {
+                return None;
+            }
             // A change of the user arrives like a push message.
             if let Err(denied) =
                 self.shared
@@ -238,7 +241,7 @@ impl Connection {
             {
                 waiter.end(denied.into()).await;
             }
-            self.socket.flush().await.ok()?;
+            self.send_pushes(delivery).await.ok()?;
         }
     }
 }

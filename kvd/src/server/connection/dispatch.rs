@@ -30,7 +30,7 @@ impl Connection {
             }
             Action::Effect(Effect::Unsubscribe { family, names }) => {
                 let confirmations = self.session.subscriptions.unsubscribe(family, names);
-                self.deliver_first();
+                self.deliver_first().await;
                 self.put_confirmations(&confirmations);
                 None
             }
@@ -44,7 +44,7 @@ impl Connection {
                     return Some(reply);
                 }
                 if hello.protocol == Some(2) && self.session.protocol == Protocol::Resp3 {
-                    self.deliver_first();
+                    self.deliver_first().await;
                 }
                 let (session, cut_off) = (&mut self.session, &shared.operations.cut_off);
                 let host = &*shared.host;
@@ -52,7 +52,7 @@ impl Connection {
             }
             Action::Effect(Effect::Reset) => {
                 self.session.stop_listening();
-                self.deliver_first();
+                self.deliver_first().await;
                 Some(handshake::reset(&mut self.session, &self.shared.logins))
             }
             Action::Effect(Effect::ReplyMode(ReplyMode::Off | ReplyMode::Skip)) => {
@@ -80,8 +80,8 @@ impl Connection {
 
     /// Delivers the pending push messages while the client still expects them. In RESP2 it would take
     /// a later one for the reply to its next request.
-    fn deliver_first(&mut self) {
-        self.session.closing |= self.deliver().is_err();
+    async fn deliver_first(&mut self) {
+        self.session.closing |= self.deliver().await.is_err();
     }
 
     /// Encodes the confirmations of subscriptions, which CLIENT REPLY does not suppress.

@@ -47,10 +47,9 @@ use super::clients::ClientEntry;
 use super::lobby::EarlyInput;
 use super::reads::Claim;
 use super::request::Request;
-use super::session::Session;
+use super::session::{Delivery, Session};
 use super::shared::Shared;
 use crate::env::{self, BoxFuture, Stream};
-use crate::push::Overflow;
 
 /// When the server stops, requests that are already on their way get this long to arrive.
 const STOP_GRACE: Duration = Duration::from_millis(100);
@@ -140,7 +139,7 @@ impl Connection {
                 self.session.entry.inbox.reads_answered();
             }
             if !self.session.closing {
-                self.deliver().map_err(|_| Disconnected)?;
+                self.deliver().await?;
                 self.socket.flush().await?;
             }
             // On a stop, close right after a reply, before the client sends its next request.
@@ -187,7 +186,7 @@ impl Connection {
                 }
                 Event::Push => {
                     self.refresh_doubtful_login().await;
-                    if self.deliver().is_err() || self.session.closing {
+                    if self.deliver().await.is_err() || self.session.closing {
                         return Err(Disconnected);
                     }
                 }
@@ -239,13 +238,27 @@ impl Connection {
         .await
     }
 
-    /// Appends the pending push messages to the output. Fails if the inbox has overflowed.
-    fn deliver(&mut self) -> Result<(), Overflow> {
-        if self.session.entry.inbox.any() {
-            let protocol = self.session.protocol;
-            for push in self.session.pending_pushes()? {
-                resp::write(&push, protocol, &mut self.socket.out);
+    /// Writes the pending push messages. Fails if the inbox has overflowed.
+    async fn deliver(&mut self) -> Result<(), Disconnected> {
+        if !self.session.entry.inbox.any() {
+            return Ok(());
+        }
+        let delivery = self.session.begin_delivery();
+        self.send_pushes(delivery).await
+    }
+
+    async fn send_pushes(&mut self, mut delivery: Delivery) -> Result<(), Disconnected> {
+        // HELLO delivers within a transaction. Other reads must not wait for this socket.
+        self.claim = None;
+        while let Some(pushes) = self
+            .session
+            .next_pushes(&mut delivery)
+            .map_err(|_| Disconnected)?
+        {
+            for push in pushes {
+                resp::write(&push, self.session.protocol, &mut self.socket.out);
             }
+            self.socket.flush().await?;
         }
         Ok(())
     }

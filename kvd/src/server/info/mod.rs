@@ -206,6 +206,8 @@ impl<'a> Info<'a> {
         self.field("read_memory_bytes", pool.reserved_bytes());
         self.field("oversized_reads", u8::from(pool.has_oversized()));
         self.field("read_memory_waits", pool.waits());
+        let pushes = &self.shared.host.audience().topics.backlog;
+        self.field("push_memory_bytes", pushes.bytes());
         self.field("maxmemory_policy", "noeviction");
         // `used_memory` is the resident size, so the ratio is 1 by definition.
         self.field("mem_fragmentation_ratio", "1.00");

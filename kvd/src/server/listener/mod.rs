@@ -144,7 +144,8 @@ impl Acceptor {
         }
         shared.stats.metrics.connections.fetch_add(1, Relaxed);
         let id = shared.clients.new_id();
-        let entry = Arc::new(ClientEntry::new(id, addr, port, &stream));
+        let pushes = &shared.host.audience().topics.backlog;
+        let entry = Arc::new(ClientEntry::new(id, addr, port, &stream, pushes));
         clients.insert(id, entry.clone());
         drop(clients);
         if let Some(idle) = settings.tcp_keepalive

@@ -16,6 +16,7 @@ use kvd_core::keyspace::Db;
 use kvd_core::level::FIRST_LEVEL;
 use kvd_core::resp::{Protocol, Reply};
 
+pub(super) use self::pushes::Delivery;
 pub(super) use self::subscriptions::Subscriptions;
 use self::sync::SyncSettings;
 pub(super) use self::tracking::Tracker;

@@ -1,7 +1,5 @@
 //! Push messages as a client sees them, and the subscriber mode of RESP2.
 
-use std::collections::VecDeque;
-
 use kvd_core::command::{Flags, Role, Spec};
 use kvd_core::pubsub::Message;
 use kvd_core::resp::{Protocol, Reply, refusal};
@@ -13,28 +11,50 @@ use crate::server::request::Request;
 /// The channel on which RESP2 clients receive invalidations.
 const INVALIDATIONS: &str = "__redis__:invalidate";
 
+/// The push messages that were pending at one moment, and are not sent yet.
+#[derive(Default)]
+pub(crate) struct Delivery {
+    messages: usize,
+    /// For the shard channels whose slots have moved. They follow the messages.
+    confirmations: Vec<Reply>,
+}
+
 impl Session {
-    /// Takes the pending push messages, as the client is to see them. Fails if the inbox has
-    /// overflowed.
-    pub(crate) fn pending_pushes(&mut self) -> Result<impl Iterator<Item = Reply>, Overflow> {
-        let mut pushes = self.take_pushes()?;
-        let mut confirmations = self.subscriptions.leave_moved_channels();
+    pub(crate) fn begin_delivery(&mut self) -> Delivery {
+        let mut messages = self.entry.inbox.begin_delivery();
+        let confirmations = self.subscriptions.leave_moved_channels();
         if !confirmations.is_empty() {
-            pushes.extend(self.take_pushes()?);
+            messages = self.entry.inbox.begin_delivery();
         }
         self.refresh_login();
         if self.closing {
-            pushes.clear();
-            confirmations.clear();
+            return Delivery::default();
         }
-        let shown = pushes.into_iter().filter_map(|push| self.shown(push));
-        Ok(shown.chain(confirmations))
+        Delivery {
+            messages,
+            confirmations,
+        }
     }
 
-    fn take_pushes(&self) -> Result<VecDeque<Push>, Overflow> {
-        self.entry.inbox.take().inspect_err(|_| {
+    /// The next messages as the client is to see them, or `None` at the end.
+    pub(crate) fn next_pushes(
+        &self,
+        delivery: &mut Delivery,
+    ) -> Result<Option<Vec<Reply>>, Overflow> {
+        let piece = self.entry.inbox.next_piece(&mut delivery.messages);
+        let pushes = piece.inspect_err(|_| {
             tracing::warn!(client = %self.entry.addr, "closing a slow subscriber");
-        })
+        })?;
+        if pushes.is_empty() {
+            let confirmations = std::mem::take(&mut delivery.confirmations);
+            return Ok(Some(confirmations).filter(|all| !all.is_empty()));
+        }
+        Ok(Some(
+            pushes
+                .into_iter()
+                .filter_map(|push| self.shown(push))
+                .collect(),
+        ))
     }
 
     /// Whether the client is limited to the commands with [`Flags::WHILE_SUBSCRIBED`].
