@@ -9,6 +9,7 @@ use crate::command::args::is_word;
 use crate::command::data::blocking::Form;
 use crate::command::data::json::scalar::numbers_as_text;
 use crate::command::reply::range_reply::Streamed;
+use crate::command::weight::Weight;
 use crate::command::{Flags, Group, Spec};
 use crate::level::DATA_TYPES_LEVEL;
 use crate::resp::{Reply, number};
@@ -19,6 +20,7 @@ pub(crate) struct Traits {
     family: Option<Family>,
     pub(crate) movable_keys: Option<MovableKeys>,
     shape: Shape,
+    pub(crate) weight: Weight,
     pub(crate) streamed: Option<Streamed>,
     pub(super) access: KeyAccess,
     pub(super) behaviour: Behaviour,
@@ -42,6 +44,7 @@ impl Traits {
         family: None,
         movable_keys: None,
         shape: Shape::Plain,
+        weight: Weight::Request,
         streamed: None,
         access: KeyAccess::DEFAULT,
         behaviour: Behaviour::DEFAULT,
@@ -108,6 +111,9 @@ impl Family {
         let mut rest = rows.as_mut_slice();
         while let [row, tail @ ..] = rest {
             row.flags.traits.family = Some(self);
+            if matches!(row.flags.traits.weight, Weight::Request) {
+                row.flags.traits.weight = Weight::usual_in(self);
+            }
             row.group = Group::Generic;
             if let Family::Released(group) = self {
                 row.group = group;

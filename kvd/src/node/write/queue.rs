@@ -2,16 +2,14 @@
 
 use std::collections::VecDeque;
 
-use kvd_core::command;
-use kvd_core::command::data::search::{self, INDEXED_BYTES_MAX};
 use kvd_core::lock::Locked as _;
 use kvd_core::resp::Reply;
+use kvd_core::work::ENTRY_WORK;
 use tokio::time::Instant;
 
 use super::heavy::HeavyEntry;
 use super::{ENTRY_BYTES_MAX, ENTRY_COMMANDS_MAX, Job, Outcome, Proposer};
 use crate::raft::apply::entries::outcome::{AppliedBatch, BatchOutcome};
-use crate::raft::entry::Group;
 
 impl Proposer {
     pub(super) fn push(&self, job: Job) {
@@ -36,7 +34,7 @@ impl Proposer {
     pub(super) fn take(&self, mut heavy_max: usize) -> Vec<Job> {
         let mut queue = self.queue.locked();
         let (mut commands, mut bytes, mut taken) = (0, 0, Vec::new());
-        let (has_indexes, mut indexed) = (self.core.machine.has_indexes(), 0);
+        let mut work = 0;
         let mut passed = Vec::new();
         while let Some(job) = {
             drop_given_up(&mut queue);
@@ -49,12 +47,9 @@ impl Proposer {
             heavy_max -= usize::from(job.group.is_heavy);
             commands += job.group.len();
             bytes += job.group.bytes();
-            if has_indexes {
-                indexed += indexed_bytes(&job.group);
-            }
-            let is_full = commands > ENTRY_COMMANDS_MAX
-                || bytes > ENTRY_BYTES_MAX
-                || indexed > INDEXED_BYTES_MAX;
+            work += self.core.machine.estimated_work(&job.group);
+            let is_full =
+                commands > ENTRY_COMMANDS_MAX || bytes > ENTRY_BYTES_MAX || work > ENTRY_WORK;
             if is_full && !taken.is_empty() {
                 break;
             }
@@ -129,18 +124,6 @@ impl Proposer {
         drop(queue);
         self.wake.notify_one();
     }
-}
-
-/// The bytes of a batch that an index may have to process.
-fn indexed_bytes(group: &Group) -> usize {
-    let (mut args, mut commands, mut bytes) = (Vec::new(), group.commands(), 0);
-    while let Ok(true) = commands.next_into(&mut args) {
-        if let Ok(spec) = command::lookup(&args) {
-            let request_bytes = args.iter().map(|arg| arg.len() + 8).sum();
-            bytes += search::indexed_bytes(spec, args.len(), request_bytes);
-        }
-    }
-    bytes
 }
 
 /// Drops batches at the front whose clients have gone, so that they do not take effect much later.

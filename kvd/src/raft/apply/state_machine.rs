@@ -20,6 +20,7 @@ use tokio::time::Instant;
 use super::checkpoints::flusher::Flusher;
 pub use super::checkpoints::recovery::recover;
 pub(crate) use super::checkpoints::schedule::BacklogLimit;
+use super::entries::deferral;
 use super::entries::digests::Digests;
 use super::entries::executor::Executor;
 use super::jobs::{ApplyJob, SnapshotJob, run, spool};
@@ -29,6 +30,7 @@ use super::progress::WorkerState;
 pub use super::progress::{ApplyProgress as Progress, Observer};
 use super::scripts::precomputed::Precomputed;
 use crate::env::{self, BoxFuture, Env, Worker, Workers};
+use crate::raft::entry::Group;
 use crate::raft::log::{Hold, LogStore};
 use crate::raft::snapshot::spool::{SnapshotData, SnapshotMeta, SnapshotSource, Spool};
 use crate::raft::snapshot::{SnapshotDir, meta_of};
@@ -195,6 +197,11 @@ impl StateMachine {
     /// Whether a database may have a search index.
     pub(crate) fn has_indexes(&self) -> bool {
         self.inner.shared.has_indexes.load(Ordering::Relaxed)
+    }
+
+    /// About the work that `group` will cause, in the units of `kvd_core::work`.
+    pub(crate) fn estimated_work(&self, group: &Group) -> u64 {
+        deferral::estimated_work(group, self.has_indexes())
     }
 
     /// An applied index, and the time before which no key expires in its state.

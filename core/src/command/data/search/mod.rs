@@ -9,7 +9,7 @@ mod work;
 use std::sync::Arc;
 
 pub use self::query::{ACCESS_CHECK, DELETION_WAIT, QueryContext, run_query};
-pub use self::work::{INDEXED_BYTES_MAX, indexed_bytes, may_index};
+pub use self::work::may_index;
 use crate::command::args::{error, is_word, syntax_error};
 use crate::command::table::columns::Family;
 use crate::command::table::flag_sets::{GROWS, NOSCRIPT};

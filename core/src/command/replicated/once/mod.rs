@@ -20,6 +20,7 @@ use std::ops::ControlFlow;
 pub(crate) use self::slots::slot_of;
 use crate::command::args::{error, integer, is_word};
 use crate::command::table::flag_sets::GROWS;
+use crate::command::weight::Weight;
 use crate::command::{Answer, Call, Failure, Flags, Group, Kind, Role, Spec};
 use crate::keyspace::{self, SlotUse, Txn, View};
 use crate::level::{FIRST_LEVEL, HISTORY_LEVEL, SHARDS_LEVEL};
@@ -49,6 +50,7 @@ pub(crate) const ROWS: &[Spec] = &Group::Transactions.rows([
         ),
     Spec::write("once", -4, once)
         .role(Role::Once)
+        .weight(Weight::Document)
         .level_by(|args| match args.get(1) {
             Some([b'{', ..]) => SHARDS_LEVEL,
             _ => FIRST_LEVEL,

@@ -15,6 +15,15 @@ use kvd_core::level::WORK_LEVEL;
 use super::batch::GroupError;
 use crate::raft::entry::Group;
 
+/// The work that the rows of a batch's commands expect.
+pub(crate) fn estimated_work(group: &Group, has_indexes: bool) -> u64 {
+    let (mut args, mut commands, mut work) = (Vec::new(), group.commands(), group.bytes() as u64);
+    while has_indexes && let Ok(true) = commands.next_into(&mut args) {
+        work += command::lookup(&args).map_or(0, |spec| spec.estimated_work(&args));
+    }
+    work
+}
+
 /// Whether a batch that cannot be divided must wait for a later entry.
 pub(super) fn defers_whole(group: &Group, txn: &Txn<'_>) -> Result<bool, GroupError> {
     if txn.room().any > 0 || group.is_internal() || group.is_divisible() {
