@@ -68,6 +68,16 @@ impl TestClient {
         self.transact(|txn| run_write(lookup(args).unwrap(), &call, txn).unwrap())
     }
 
+    /// The units of work that a command counts.
+    pub(crate) fn work_of(&mut self, line: &str) -> u64 {
+        let args = words(line);
+        let (spec, call) = (lookup(&args).unwrap(), Call::new(&args, 0));
+        let (reply, units) =
+            self.transact(|txn| crate::work::measure(|| super::execute(spec, &call, txn)));
+        assert!(!reply.unwrap().is_error(), "{line}");
+        units
+    }
+
     /// Runs `work` as one entry.
     pub(crate) fn transact<T>(&mut self, work: impl FnOnce(&mut Txn<'_>) -> T) -> T {
         self.index += 1;

@@ -5,6 +5,7 @@
 
 mod compact;
 mod edit;
+pub(crate) mod outline;
 mod path;
 mod read;
 #[cfg(test)]
@@ -15,7 +16,7 @@ mod write;
 pub(crate) use compact::compact;
 pub(crate) use edit::{Targets, merge};
 pub use path::fuzz_paths;
-pub(crate) use path::{Evaluator, LastStep, Path, PathError};
+pub(crate) use path::{Evaluator, LastStep, Location, Path, PathError};
 pub(crate) use read::{ParseError, parse};
 pub(crate) use value::Value;
 pub(crate) use write::{Format, TooLong, Writer};
@@ -23,7 +24,7 @@ pub(crate) use write::{Format, TooLong, Writer};
 /// The most arrays and objects around a value, as in Redis. It bounds every recursion over a value.
 pub(crate) const DEPTH_MAX: usize = 128;
 
-/// The most values in a document. A change parses them all, and each then takes 32 bytes or more.
+/// The most values in a document. A command may parse them all, and each then takes 32 bytes or more.
 pub(crate) const VALUES_MAX: usize = 1 << 22;
 
 /// The longest text of a document. A change rewrites all of it while other writes wait.

@@ -104,7 +104,7 @@ impl Value {
         Ok(())
     }
 
-    pub(super) fn is_deeper_than(&self, levels: usize) -> bool {
+    pub(crate) fn is_deeper_than(&self, levels: usize) -> bool {
         matches!(self, Value::Array(_) | Value::Object(_))
             && (levels == 0
                 || self

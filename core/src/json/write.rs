@@ -180,7 +180,7 @@ pub(super) fn put_float(text: &mut Vec<u8>, number: f64) {
     written.expect("a vector takes any bytes");
 }
 
-fn put_string(text: &mut Vec<u8>, string: &str) {
+pub(super) fn put_string(text: &mut Vec<u8>, string: &str) {
     text.push(b'"');
     put_characters(text, string);
     text.push(b'"');

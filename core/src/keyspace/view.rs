@@ -173,6 +173,10 @@ impl<'a> View<'a> {
         }
     }
 
+    pub(crate) fn level(&self) -> u16 {
+        self.level
+    }
+
     /// The same view, for commands that execute at this feature level instead of the newest.
     #[doc(hidden)]
     #[must_use]
@@ -419,6 +423,10 @@ impl<'a> View<'a> {
         if self.replicated_ms < at_ms && at_ms <= self.now_ms {
             self.met_due.set(true);
         }
+    }
+
+    pub(crate) fn restore_lookups(&self, earlier: Lookups) {
+        self.lookups.set(earlier);
     }
 
     /// As [`Self::peek`], counted as a hit or miss.

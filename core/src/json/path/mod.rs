@@ -1,6 +1,7 @@
 //! Paths into a document: JSONPath as Redis understands it, and the legacy form without `$`.
 
 mod evaluate;
+mod locate;
 mod parser;
 mod pattern;
 mod syntax;
@@ -9,6 +10,7 @@ mod tests;
 
 pub(crate) use self::evaluate::Evaluator;
 use self::evaluate::from_start;
+pub(crate) use self::locate::Location;
 pub(crate) use self::syntax::PathError;
 use self::syntax::{Selector, Step};
 use super::{DEPTH_MAX, Value};

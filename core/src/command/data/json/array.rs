@@ -1,6 +1,7 @@
 //! The commands on a document's arrays.
 
 use super::document::{Change, Copies, Inspection, PathArg, length};
+use super::excerpt::StoredArray;
 use super::row;
 use crate::command::args::{integer, rank_range, syntax_error};
 use crate::command::table::columns::Family;
@@ -90,9 +91,16 @@ fn clipped(index: i64, len: usize, max: usize) -> usize {
 }
 
 fn append(call: &Call<'_>, txn: &mut Txn<'_>) -> Answer {
+    const EVENT: &str = "json.arrappend";
     let values = parse_all(&call.args[3..])?;
+    let (key, at) = (call.args[1], PathArg::parse(call.args[2])?);
+    if let Some(array) = StoredArray::find(&txn.view(), key, &at.path)? {
+        let len = array.append(txn, key, values)?;
+        txn.tell(EVENT, key);
+        return Ok(at.only(length(len)));
+    }
     let mut copies = Copies::of(&values);
-    change_arrays(call, txn, "json.arrappend", |elements| {
+    change_arrays(call, txn, EVENT, |elements| {
         copies.add_one()?;
         elements.extend_from_slice(&values);
         Ok(length(elements.len()))
@@ -139,7 +147,14 @@ fn trim(call: &Call<'_>, txn: &mut Txn<'_>) -> Answer {
 }
 
 fn array_length(call: &Call<'_>, view: &View<'_>) -> Answer {
-    Inspection::new(&call.args[1..], "array")?.run(call, view, |value, _| match value {
+    let arrays = Inspection::new(&call.args[1..], "array")?;
+    let lookups = view.lookups();
+    if let Some(array) = StoredArray::find(view, arrays.key, &arrays.at.path)? {
+        return Ok(arrays.at.only(length(array.len)));
+    }
+    // The key must count as one hit or miss.
+    view.restore_lookups(lookups);
+    arrays.run(call, view, |value, _| match value {
         Value::Array(elements) => Ok(Some(length(elements.len()))),
         _ => Ok(None),
     })

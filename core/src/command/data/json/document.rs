@@ -1,13 +1,14 @@
-//! What the JSON commands share: paths as arguments, loading and saving, and replies by match.
+//! What the JSON commands share: paths as arguments, storing, and replies by match.
 
 use std::fmt::Display;
 
+use super::excerpt::{Excerpt, Reach};
 use crate::command::args::{printable, syntax_error};
 use crate::command::reply::bounded_array::BoundedArray;
 use crate::command::{Answer, Call, Failure};
 use crate::json::{
-    self, Evaluator, Excess, Format, ParseError, Path, PathError, TEXT_BYTES_MAX, Targets,
-    VALUES_MAX, Value, Writer,
+    Evaluator, Excess, Format, ParseError, Path, PathError, TEXT_BYTES_MAX, VALUES_MAX, Value,
+    Writer,
 };
 use crate::keyspace::{Expire, Txn, View};
 use crate::resp::Reply;
@@ -66,6 +67,15 @@ impl<'a> PathArg<'a> {
         }
     }
 
+    /// The reply for a path that has one match.
+    pub(super) fn only(&self, reply: Reply) -> Reply {
+        if self.path.is_legacy() {
+            reply
+        } else {
+            Reply::Array(vec![reply])
+        }
+    }
+
     /// The error for a path without a match. Redis shows a legacy path in its `$` form.
     pub(super) fn missing(&self, addition: &str) -> Failure {
         let (start, text) = match self.text {
@@ -79,46 +89,22 @@ impl<'a> PathArg<'a> {
     }
 }
 
-/// Parses the document at `key`, and counts that as work.
-pub(super) fn load(
-    view: &View<'_>,
-    key: &[u8],
-    evaluator: &mut Evaluator,
-) -> Result<Option<Value>, Failure> {
-    // The copy is cheap beside the parsing, which should not keep the store waiting.
-    let text = view.document(key, <[u8]>::to_vec)?;
-    text.map(|text| parse_stored(&text, evaluator)).transpose()
-}
-
-pub(super) fn parse_stored(text: &[u8], evaluator: &mut Evaluator) -> Result<Value, Failure> {
-    evaluator.spend_on_text(text.len())?;
-    Ok(json::parse(text)?)
-}
-
 /// Stores a changed document, which keeps its expiry.
-pub(super) fn save(
-    txn: &mut Txn<'_>,
-    key: &[u8],
-    document: &Value,
-    event: &'static str,
-) -> Result<(), Failure> {
-    store(txn, key, document)?;
-    txn.tell(event, key);
-    Ok(())
-}
-
-/// The same without an event.
 pub(super) fn store(txn: &mut Txn<'_>, key: &[u8], document: &Value) -> Result<(), Failure> {
     document.check_shape()?;
     let mut writer = Writer::new(Format::default(), TEXT_BYTES_MAX);
     writer.value(document).map_err(|_| Excess::Bytes)?;
-    let text = writer.finish();
+    store_text(txn, key, &writer.finish())
+}
+
+/// The same for text that is within the limits.
+pub(super) fn store_text(txn: &mut Txn<'_>, key: &[u8], text: &[u8]) -> Result<(), Failure> {
     // A short command rewrites a whole document, so the entry's own size bounds nothing. An
     // import cannot send fewer commands at a time.
     if !txn.is_replica() {
         ResultSize::new(0, text.len() as u64)?.charge(txn)?;
     }
-    Ok(txn.set_document(key, &text, Expire::Keep)?)
+    Ok(txn.set_document(key, text, Expire::Keep)?)
 }
 
 /// Stops a command before its copies of an argument outgrow any document.
@@ -196,10 +182,17 @@ impl Change<'_> {
         mut change: impl FnMut(&mut Value) -> Outcome,
     ) -> Result<Vec<Option<Reply>>, Failure> {
         let evaluator = &mut Evaluator::default();
-        let mut document = load(&txn.view(), self.key, evaluator)?.ok_or_else(no_such_key)?;
-        let targets = Targets::new(&self.at.path.select_with(&document, evaluator)?);
+        let mut excerpt = Excerpt::load(
+            &txn.view(),
+            self.key,
+            &self.at.path,
+            Reach::Matches,
+            evaluator,
+        )?
+        .ok_or_else(no_such_key)?;
+        let targets = excerpt.targets(evaluator)?;
         let mut outcomes = vec![None; targets.len()];
-        targets.change::<Failure>(&mut document, &mut |position, value| {
+        targets.change::<Failure>(&mut excerpt.value, &mut |position, value| {
             if let Value::Array(elements) = value {
                 evaluator.spend(elements.len() / MOVES_PER_VISIT)?;
             }
@@ -210,7 +203,7 @@ impl Change<'_> {
             return Err(self.at.missing(self.mismatch));
         }
         if outcomes.iter().flatten().any(|reply| *reply != Reply::Null) {
-            save(txn, self.key, &document, self.event)?;
+            excerpt.save(txn, self.key, self.event)?;
         }
         Ok(outcomes)
     }
@@ -253,10 +246,12 @@ impl<'a> Inspection<'a> {
         mut describe: impl FnMut(&Value, &mut Evaluator) -> Outcome,
     ) -> Answer {
         let evaluator = &mut Evaluator::default();
-        let Some(document) = load(view, self.key, evaluator)? else {
+        let Some(excerpt) =
+            Excerpt::load(view, self.key, &self.at.path, Reach::Matches, evaluator)?
+        else {
             return self.without_key.ok_or_else(no_such_key);
         };
-        let matches = self.at.path.select_with(&document, evaluator)?;
+        let matches = excerpt.matches(evaluator)?;
         if !self.at.path.is_legacy() {
             let reply = |value| Ok(describe(value, evaluator)?.unwrap_or(Reply::Null));
             return BoundedArray::collect(call, matches.into_iter().map(reply));

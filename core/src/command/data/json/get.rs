@@ -2,7 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use super::document::{PathArg, parse_stored};
+use super::document::PathArg;
+use super::excerpt::{Cutting, Reach};
 use super::row;
 use crate::command::args::{is_word, take};
 use crate::command::reply::range_reply::{RangeReply, Written, range_read, streamed_read};
@@ -90,12 +91,18 @@ impl<'a> Query<'a> {
         let is_legacy = self.paths.iter().all(|at| at.path.is_legacy());
         let is_whole = matches!(&self.paths[..], [at] if at.path.is_root())
             && self.format == Format::default();
+        let first = &self.paths[0].path;
+        let reach = if self.paths.len() == 1 {
+            Reach::Matches
+        } else {
+            Reach::Root
+        };
         let found = view.document(key, |stored| match (is_whole, is_legacy) {
             // With little room this runs on an I/O thread, which must not parse a large document.
             _ if stored.len() > call.room => Err(too_long().into()),
             (true, true) => reply.bulk(stored).map(|()| None),
             (true, false) => reply.bulk(&[b"[", stored, b"]"].concat()).map(|()| None),
-            (false, _) => Ok(Some(stored.to_vec())),
+            (false, _) => Ok(Some(Cutting::new(stored, first, reach, view.level()))),
         });
         let stored = match found {
             Ok(Some(stored)) => stored?,
@@ -106,10 +113,15 @@ impl<'a> Query<'a> {
         let Some(stored) = stored else {
             return Ok(None);
         };
-        let document = parse_stored(&stored, evaluator)?;
+        let excerpt = stored.parse(first, evaluator)?;
         let (mut selections, mut seen) = (Vec::new(), BTreeSet::new());
         for at in self.paths.iter().filter(|at| seen.insert(at.text)) {
-            let matches = at.path.select_with(&document, evaluator)?;
+            let path = if reach == Reach::Root {
+                &at.path
+            } else {
+                &excerpt.path
+            };
+            let matches = path.select_with(&excerpt.value, evaluator)?;
             if is_legacy && matches.is_empty() {
                 return Ok(Some(Absence::Match(at)));
             }

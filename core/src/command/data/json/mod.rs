@@ -5,6 +5,7 @@
 
 pub(crate) mod array;
 mod document;
+mod excerpt;
 pub(crate) mod get;
 pub(crate) mod inspect;
 mod open;

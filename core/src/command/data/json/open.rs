@@ -3,7 +3,8 @@
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 
-use super::document::{load, store};
+use super::document::store;
+use super::excerpt::{Excerpt, Reach};
 use crate::command::Failure;
 use crate::json::{self, Evaluator, Path, Value};
 use crate::keyspace::Txn;
@@ -50,7 +51,9 @@ impl<'a> OpenDocuments<'a> {
         let mut entry = match self.open.entry(key) {
             Entry::Occupied(entry) => entry,
             Entry::Vacant(entry) if may_open && self.text_bytes < TEXT_BYTES_MAX => {
-                let Some(value) = load(&txn.view(), key, evaluator)? else {
+                let Some(Excerpt { value, .. }) =
+                    Excerpt::load(&txn.view(), key, path, Reach::Root, evaluator)?
+                else {
                     return Ok(false);
                 };
                 let text_bytes = txn.view().value_bytes(key)?.unwrap_or(0);
@@ -85,7 +88,6 @@ impl<'a> OpenDocuments<'a> {
 #[cfg(test)]
 mod tests {
     use crate::command::test_client::TestClient;
-    use crate::command::{Call, Kind, lookup};
     use crate::level::{DOCUMENTS_LEVEL, WORK_LEVEL};
 
     /// Level 10 parses and stores a document for each of its paths.
@@ -101,13 +103,7 @@ mod tests {
                 "x".repeat(50_000)
             ));
             let paths: Vec<_> = (0..50).map(|n| format!("d {parent}.n{n} {n}")).collect();
-            let line = format!("JSON.MSET {}", paths.join(" "));
-            let args: Vec<_> = line.split(' ').map(str::as_bytes).collect();
-            let Kind::Write(mset) = lookup(&args).unwrap().kind else {
-                panic!("not a write")
-            };
-            let call = Call::new(&args, 0);
-            client.transact(|txn| crate::work::measure(|| mset(&call, txn).unwrap()).1)
+            client.work_of(&format!("JSON.MSET {}", paths.join(" ")))
         })
     }
 

@@ -2,7 +2,8 @@
 
 use std::convert::Infallible;
 
-use super::document::{Copies, PathArg, length, load, no_such_key, save};
+use super::document::{Copies, PathArg, length, no_such_key};
+use super::excerpt::{Excerpt, Reach};
 use super::open::OpenDocuments;
 use super::row;
 use crate::command::args::{is_word, syntax_error, wrong_arity_of};
@@ -138,23 +139,30 @@ impl Put<'_> {
             return Ok(true);
         }
         let value = json::parse(self.text)?;
-        let Some(mut document) = load(&txn.view(), self.key, evaluator)? else {
+        let Some(mut excerpt) = Excerpt::load(
+            &txn.view(),
+            self.key,
+            &self.at.path,
+            Reach::Matches,
+            evaluator,
+        )?
+        else {
             if self.mode == Mode::OnlyReplace {
                 return Ok(false);
             }
             return refusal("ERR new objects must be created at the root");
         };
-        let targets = Targets::new(&self.at.path.select_with(&document, evaluator)?);
+        let targets = excerpt.targets(evaluator)?;
         let is_written = match (targets.len(), self.mode) {
             (0, Mode::OnlyReplace) | (1.., Mode::OnlyCreate) => false,
-            (0, _) => self.create(&mut document, &value, evaluator)?,
+            (0, _) => self.create(&mut excerpt, &value, evaluator)?,
             _ => {
-                self.replace(&mut document, &targets, &value, evaluator)?;
+                self.replace(&mut excerpt.value, &targets, &value, evaluator)?;
                 true
             }
         };
         if is_written {
-            save(txn, self.key, &document, self.event)?;
+            excerpt.save(txn, self.key, self.event)?;
         }
         Ok(is_written)
     }
@@ -182,11 +190,11 @@ impl Put<'_> {
     /// Adds the path's last name to the objects before it. Returns whether there were any.
     fn create(
         &self,
-        document: &mut Value,
+        excerpt: &mut Excerpt,
         value: &Value,
         evaluator: &mut Evaluator,
     ) -> Result<bool, Failure> {
-        let mut parents = self.at.path.select_parents(document, evaluator)?;
+        let mut parents = excerpt.path.select_parents(&excerpt.value, evaluator)?;
         let name = match self.at.path.last_step() {
             Some(LastStep::Member(name)) => name,
             Some(LastStep::Element) if parents.iter().any(|it| matches!(it, Value::Array(_))) => {
@@ -197,7 +205,7 @@ impl Put<'_> {
         parents.retain(|parent| matches!(parent, Value::Object(_)));
         let targets = Targets::new(&parents);
         let mut copies = Copies::of(std::slice::from_ref(value)).with_name(name);
-        targets.change::<Failure>(document, &mut |_, parent| {
+        targets.change::<Failure>(&mut excerpt.value, &mut |_, parent| {
             copies.add_one()?;
             // A path may select an object twice.
             if let Value::Object(members) = parent
@@ -228,13 +236,14 @@ fn delete(call: &Call<'_>, txn: &mut Txn<'_>) -> Answer {
     let mut removed = 1;
     if !at.path.is_root() {
         let evaluator = &mut Evaluator::default();
-        let mut document = load(&txn.view(), key, evaluator)?.ok_or_else(no_such_key)?;
-        removed = Targets::new(&at.path.select_with(&document, evaluator)?).remove(&mut document);
+        let mut excerpt = Excerpt::load(&txn.view(), key, &at.path, Reach::Parents, evaluator)?
+            .ok_or_else(no_such_key)?;
+        removed = excerpt.targets(evaluator)?.remove(&mut excerpt.value);
         if removed == 0 {
             return Ok(length(0));
         }
-        if document.children().next().is_some() {
-            save(txn, key, &document, EVENT)?;
+        if excerpt.location.depth > 0 || excerpt.value.children().next().is_some() {
+            excerpt.save(txn, key, EVENT)?;
             return Ok(length(removed));
         }
     }
@@ -246,10 +255,11 @@ fn delete(call: &Call<'_>, txn: &mut Txn<'_>) -> Answer {
 fn clear(call: &Call<'_>, txn: &mut Txn<'_>) -> Answer {
     let (key, at) = (call.args[1], PathArg::last(&call.args[2..])?);
     let evaluator = &mut Evaluator::default();
-    let mut document = load(&txn.view(), key, evaluator)?.ok_or_else(no_such_key)?;
-    let targets = Targets::new(&at.path.select_with(&document, evaluator)?);
+    let mut excerpt = Excerpt::load(&txn.view(), key, &at.path, Reach::Matches, evaluator)?
+        .ok_or_else(no_such_key)?;
+    let targets = excerpt.targets(evaluator)?;
     let mut cleared = 0;
-    let Ok(()) = targets.change::<Infallible>(&mut document, &mut |_, value| {
+    let Ok(()) = targets.change::<Infallible>(&mut excerpt.value, &mut |_, value| {
         match value {
             Value::Array(elements) if !elements.is_empty() => elements.clear(),
             Value::Object(members) if !members.is_empty() => members.clear(),
@@ -260,7 +270,7 @@ fn clear(call: &Call<'_>, txn: &mut Txn<'_>) -> Answer {
         Ok(())
     });
     if cleared > 0 {
-        save(txn, key, &document, "json.clear")?;
+        excerpt.save(txn, key, "json.clear")?;
     }
     Ok(length(cleared))
 }
