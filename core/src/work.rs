@@ -8,12 +8,16 @@
 //! commands or a member's subscribers.
 
 use std::cell::Cell;
+use std::sync::Mutex;
 
 /// After this much work, an entry defers all commands but light ones.
 pub const ENTRY_WORK: u64 = 8 << 20;
 
 /// The work of the light commands that may still follow.
 pub(crate) const LIGHT_WORK: u64 = ENTRY_WORK / 4;
+
+/// The name of the command that apply executes, for the errors of the requests that wait for it.
+pub type RunningCommand = Mutex<Option<&'static str>>;
 
 /// What can be counted. Each value is its price in quarters of a unit.
 #[derive(Clone, Copy)]

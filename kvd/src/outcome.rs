@@ -110,6 +110,18 @@ pub(crate) fn no_majority() -> Reply {
     Reply::error("TIMEOUT no majority answered in time: the outcome of the command is unknown")
 }
 
+/// Apply has been executing one command for the whole wait. Nothing was appended.
+pub(crate) fn busy_with(command: &str) -> Reply {
+    Reply::error(format!("BUSY a long '{command}' command is being applied"))
+}
+
+/// The same for a batch that is in the log.
+pub(crate) fn timed_out_behind(command: &str) -> Reply {
+    Reply::error(format!(
+        "TIMEOUT a long '{command}' command is being applied: the outcome of this command is unknown"
+    ))
+}
+
 /// A JOIN or LEAVE was forwarded, and no response arrived.
 pub(crate) fn answer_lost() -> Reply {
     Reply::error("UNKNOWN the leader's reply was lost; repeat the command")
@@ -174,6 +186,8 @@ mod tests {
             kvd_core::command::slots::try_again(),
             leadership_changed(),
             no_majority(),
+            busy_with("unlink"),
+            timed_out_behind("unlink"),
             answer_lost(),
             join_goes_on(),
             leave_goes_on(),

@@ -238,6 +238,7 @@ pub fn run_get(
 ///
 /// When the row is a session command.
 pub fn run_write(spec: &Spec, call: &Call<'_>, txn: &mut Txn<'_>) -> Result<Reply, storage::Error> {
+    txn.begin_command(spec.name);
     let (reply, units) = work::measure(|| execute(spec, call, txn));
     // A local read may see what only this member has.
     if !spec.has(Flags::LOCAL) {

@@ -27,6 +27,7 @@ use super::view::View;
 use super::watch::History;
 use super::{Databases, Db, Failure, Limits, What, encoding, record, watch};
 use crate::storage::{Memtable, Read, Undo};
+use crate::work::RunningCommand;
 
 /// How setting a value affects the key's expiry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -81,6 +82,8 @@ pub struct Txn<'a> {
     room: Room,
     /// See [`Self::is_past_room`].
     is_past_room: bool,
+    /// See [`Self::report_commands`], and the name that it has.
+    running: Option<(&'a RunningCommand, &'static str)>,
     /// The size limit at which the running command has failed, in bytes. The released
     /// `command::Failure` can carry only the error's text.
     pub(crate) exceeded_limit: Cell<Option<u64>>,
@@ -201,6 +204,7 @@ impl<'a> Txn<'a> {
             touched: Vec::new(),
             room: Room::UNLIMITED,
             is_past_room: false,
+            running: None,
             exceeded_limit: Cell::new(None),
         }
     }

@@ -130,7 +130,8 @@ impl Services {
         } = resources;
         let core = Arc::new(core);
         let time = Arc::new(Timekeeper::new(core.clone(), last_index_at_start));
-        let barrier = Arc::new(Barrier::new(core.clone(), time.clone()));
+        let inherited = core.log.stats().last_index;
+        let barrier = Arc::new(Barrier::new(core.clone(), time.clone(), inherited));
         let publisher = Arc::new(Publisher::new(
             core.clone(),
             audience.clone(),

@@ -1,8 +1,9 @@
-//! How much more work an entry may do.
+//! How much more work an entry may do, and which command is doing it.
 
 use super::Txn;
 use crate::level::WORK_LEVEL;
-use crate::work::{ENTRY_WORK, LIGHT_WORK, Work};
+use crate::lock::Locked as _;
+use crate::work::{ENTRY_WORK, LIGHT_WORK, RunningCommand, Work};
 
 /// Below [`WORK_LEVEL`] an entry counts only indexing, in the units of `search::upkeep`.
 const LEVEL_10_INDEXING: u64 = 150_000;
@@ -23,7 +24,23 @@ impl Room {
     };
 }
 
-impl Txn<'_> {
+impl<'a> Txn<'a> {
+    /// Puts the name of each command into `running`.
+    #[doc(hidden)]
+    pub fn report_commands(&mut self, running: &'a RunningCommand) {
+        self.running = Some((running, ""));
+    }
+
+    #[inline]
+    pub(crate) fn begin_command(&mut self, name: &'static str) {
+        if let Some((running, last)) = &mut self.running
+            && !std::ptr::eq(*last, name)
+        {
+            *last = name;
+            *running.locked() = Some(name);
+        }
+    }
+
     /// Gives the following commands the room of one entry.
     #[doc(hidden)]
     pub fn limit_work(&mut self) {

@@ -14,6 +14,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use kvd_core::crash_point;
 use kvd_core::level::FIRST_LEVEL;
+use kvd_core::resp::Reply;
 use kvd_core::storage::{self, ErrorKind};
 use openraft::ServerState;
 use openraft::metrics::RaftServerMetrics;
@@ -32,6 +33,7 @@ use super::timeouts::peer_timeout;
 use crate::config::Values;
 use crate::env::{Env, Watched as _};
 use crate::exit_code;
+use crate::outcome;
 use crate::raft::apply::scripts::rehearsal::batch_time;
 use crate::raft::apply::state_machine::{ApplyProgress, StateMachine};
 use crate::raft::log::LogStore;
@@ -352,9 +354,23 @@ impl Core {
         2 * self.settings.election_timeout
     }
 
-    /// Whether the apply worker is behind because of the writes of a slow script.
+    /// Whether the apply worker is behind because of a long command or the writes of a slow script.
     pub(super) fn is_in_long_apply(&self) -> bool {
-        self.machine.is_in_long_apply(self.script_wait_max())
+        self.machine
+            .is_in_long_apply(self.script_wait_max(), self.vitals.hang().is_some())
+    }
+
+    /// The command to blame for a missed deadline, if it has taken much of that time.
+    pub(super) fn long_command(&self) -> Option<&'static str> {
+        let (name, time) = self.machine.running_command()?;
+        let deadline = self.settings.hold.min(self.settings.write_timeout);
+        (time >= deadline / 2 && self.has_leader() && self.vitals.hang().is_none()).then_some(name)
+    }
+
+    /// The error for a request that was not executed in time.
+    pub(super) fn busy_or(&self, otherwise: fn() -> Reply) -> Reply {
+        self.long_command()
+            .map_or_else(otherwise, outcome::busy_with)
     }
 
     /// The longest round trip that lets a heartbeat's answer arrive within the election timeout.

@@ -37,6 +37,7 @@ use super::core::{Core, Leadership};
 use super::messages::{Request, Response};
 use super::time::Timekeeper;
 use super::types::{ReadLevel, Reading};
+use super::write::ENTRIES_IN_FLIGHT_MAX;
 use crate::raft::apply::position::Position;
 use crate::raft::{Member, NodeId};
 use crate::{env, outcome};
@@ -65,6 +66,8 @@ pub(super) struct ReadPoint {
 pub(super) struct Barrier {
     core: Arc<Core>,
     time: Arc<Timekeeper>,
+    /// An earlier run may have acknowledged the entries up to this index.
+    inherited: u64,
     #[new(default)]
     waiting: Mutex<Vec<Reader>>,
     /// The barrier has shut down.
@@ -128,17 +131,22 @@ impl Barrier {
     /// A consistent view at the freshness of `level` that includes at least entry `after`.
     pub(super) async fn read(&self, level: ReadLevel, after: u64) -> Result<Reading, Reply> {
         match level {
-            ReadLevel::Linearizable => self.read_linearizable(outcome::no_read_quorum).await,
+            ReadLevel::Linearizable => self.read_linearizable(true).await,
             ReadLevel::Local => self.read_local(after).await,
         }
     }
 
     /// A linearizable view for the node's own work, where READONLY is no remedy.
     pub(super) async fn pass(&self) -> Result<Reading, Reply> {
-        self.read_linearizable(outcome::cluster_down).await
+        self.read_linearizable(false).await
     }
 
-    async fn read_linearizable(&self, no_quorum: fn() -> Reply) -> Result<Reading, Reply> {
+    async fn read_linearizable(&self, is_client: bool) -> Result<Reading, Reply> {
+        let no_quorum = if is_client {
+            outcome::no_read_quorum
+        } else {
+            outcome::cluster_down
+        };
         // The barrier's task may be blocked too.
         while let Some(hang) = self.core.vitals.hang().filter(|hang| hang.sidelined) {
             if hang.has_blocked_for(self.core.settings.hold) {
@@ -146,17 +154,21 @@ impl Barrier {
             }
             sleep(RETRY_AFTER).await;
         }
-        if let Some(point) = self.point_alone().await {
+        if let Some(mut point) = self.point_alone().await {
+            if is_client && !self.core.has_peers() {
+                point.index = point.index.min(self.last_shared_index());
+            }
             let deadline = Instant::now() + self.core.settings.hold;
             let applied = self.core.readable(point.index, deadline).await;
-            applied.ok_or_else(no_quorum)?;
+            applied.ok_or_else(|| self.core.busy_or(no_quorum))?;
             return self.reading(point.time_ms);
         }
         let (done, wait) = oneshot::channel();
         let since = Instant::now();
         self.push([Reader { since, done }]);
         // The barrier task enforces the timeout.
-        wait.await.unwrap_or_else(|_| Err(no_quorum()))
+        wait.await
+            .unwrap_or_else(|_| Err(self.core.busy_or(no_quorum)))
     }
 
     async fn read_local(&self, after: u64) -> Result<Reading, Reply> {
@@ -168,7 +180,7 @@ impl Barrier {
         }
         let deadline = Instant::now() + self.core.settings.hold;
         let progress = self.core.readable(after, deadline).await;
-        let progress = progress.ok_or_else(outcome::cluster_down)?;
+        let progress = progress.ok_or_else(|| self.core.busy_or(outcome::cluster_down))?;
         let now_ms = progress.time_ms + progress.at.elapsed().as_millis() as u64;
         self.reading(now_ms)
     }
@@ -373,6 +385,13 @@ impl Barrier {
         // Anything committed was flushed here before a client could know of it.
         let index = self.core.log.flushed().saturating_sub(1);
         Some(ReadPoint { index, time_ms })
+    }
+
+    /// For a sole member: the last entry that an earlier run or a removed member may have shown to a
+    /// client. A later one becomes known only by this node's apply, so a read need not wait for it.
+    fn last_shared_index(&self) -> u64 {
+        self.inherited
+            .max(self.core.changed_at() + ENTRIES_IN_FLIGHT_MAX as u64)
     }
 
     fn reading(&self, now_ms: u64) -> Result<Reading, Reply> {

@@ -118,7 +118,9 @@ impl Ticker {
             .await?;
         let deadline = Instant::now() + self.core.settings.hold;
         let applied = self.core.readable(written.index, deadline).await;
-        applied.map(drop).ok_or_else(outcome::cluster_down)
+        applied
+            .map(drop)
+            .ok_or_else(|| self.core.busy_or(outcome::cluster_down))
     }
 
     /// `RAFT.RESETTIME`, on any node.

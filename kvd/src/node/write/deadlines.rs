@@ -2,7 +2,7 @@
 //!
 //! A batch that is still queued can be withdrawn, so its error is definite. Once it is appended, it
 //! has the write timeout to commit, after which its outcome is unknown. Time spent behind a slow
-//! script or its long apply does not count towards either deadline.
+//! script or a long apply does not count towards either deadline.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard, Weak};

@@ -248,8 +248,11 @@ impl Proposer {
         match outcome.await {
             Ok(Outcome::Rejected(error)) => Err(error),
             Ok(Outcome::Done(applied)) => Ok(applied),
-            Ok(Outcome::Refused | Outcome::SendAlone) => Err(outcome::cluster_down()),
+            Ok(Outcome::Refused | Outcome::SendAlone) => {
+                Err(self.core.busy_or(outcome::cluster_down))
+            }
             _ if planted!("wrong_refusal") => Err(outcome::cluster_down()),
+            _ if let Some(name) = self.core.long_command() => Err(outcome::timed_out_behind(name)),
             Ok(Outcome::Unknown) | Err(_) => Err(outcome::leadership_changed()),
             Ok(Outcome::TimedOut) => Err(outcome::no_majority()),
         }

@@ -4,6 +4,7 @@ use std::io;
 use std::sync::atomic::Ordering;
 
 use kvd_core::crash_point;
+use kvd_core::lock::Locked as _;
 use kvd_core::storage::{ReadView, Store};
 use openraft::EntryPayload;
 use openraft::storage::EntryResponder;
@@ -111,12 +112,13 @@ fn apply(
         EntryPayload::Normal(proposal) => ScriptGuard::ends(&proposal.bytes),
         _ => false,
     });
-    let outcomes = match has_scripts {
-        true => shared
-            .timing
-            .measure(|| (executor.apply_some(entries), executor.take_rehearsed()))?,
-        false => executor.apply_some(entries)?,
+    let timing = if has_scripts {
+        &shared.script_timing
+    } else {
+        &shared.command_timing
     };
+    let outcomes = timing.measure(|| (executor.apply_some(entries), executor.take_rehearsed()))?;
+    *shared.running.locked() = None;
     let expired: usize = outcomes.iter().map(|outcome| outcome.expired).sum();
     shared.expired.fetch_add(expired as u64, Ordering::Relaxed);
     for ((entry, _), outcome) in batch.iter().zip(&outcomes) {

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use kvd_core::lock::Locked as _;
 use kvd_core::resp::Reply;
+use kvd_core::work::RunningCommand;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
@@ -63,7 +64,10 @@ pub(super) struct WorkerState {
     pub(super) garbage: AtomicU64,
     /// A database may have a search index.
     pub(super) has_indexes: AtomicBool,
-    pub(super) timing: ApplyTiming,
+    pub(super) script_timing: ApplyTiming,
+    /// For the entries without scripts.
+    pub(super) command_timing: ApplyTiming,
+    pub(super) running: Arc<RunningCommand>,
     pub(super) routing: Arc<Routing>,
 }
 
@@ -77,8 +81,7 @@ const FLUSH_FACTOR: u32 = 4;
 /// changes little causes no long flush.
 const REHEARSAL_FACTOR: u32 = 8;
 
-/// Times the entries with scripts, to tell a long apply, which is worth waiting for, from a stalled
-/// engine.
+/// Times entries, to tell a long apply, which is worth waiting for, from a stalled engine.
 #[derive(Default)]
 pub(super) struct ApplyTiming(Mutex<Timing>);
 
@@ -102,6 +105,10 @@ impl ApplyTiming {
             timing.flushed_by = Some(Instant::now() + FLUSH_FACTOR * took);
         }
         result
+    }
+
+    pub(super) fn running_for(&self) -> Option<Duration> {
+        self.0.locked().running_since.map(|since| since.elapsed())
     }
 
     /// An apply that exceeds `limit` counts as stalled.

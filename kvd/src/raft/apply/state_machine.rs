@@ -6,6 +6,7 @@
 use std::io;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 use futures_util::{FutureExt as _, Stream, StreamExt as _, TryStreamExt as _};
 use kvd_core::crash_point;
@@ -111,7 +112,9 @@ impl StateMachine {
             expired: AtomicU64::new(0),
             garbage: AtomicU64::new(0),
             has_indexes: executor.has_indexes().into(),
-            timing: Default::default(),
+            script_timing: Default::default(),
+            command_timing: Default::default(),
+            running: executor.running.clone(),
             routing: executor.routing().clone(),
         });
         let (from, files, state) = (store.clone(), dir.clone(), shared.clone());
@@ -282,9 +285,20 @@ impl StateMachine {
     }
 
     /// Whether one entry has kept the apply worker busy for long, but less than `limit`, or is still
-    /// being flushed.
-    pub(crate) fn is_in_long_apply(&self, limit: std::time::Duration) -> bool {
-        self.inner.shared.timing.is_long(limit)
+    /// being flushed. While a call to the disk hangs, only scripts count.
+    pub(crate) fn is_in_long_apply(&self, limit: Duration, hangs: bool) -> bool {
+        let shared = &self.inner.shared;
+        shared.script_timing.is_long(limit) || !hangs && shared.command_timing.is_long(limit)
+    }
+
+    /// The command that is being applied, and the time that its entries have taken so far.
+    pub(crate) fn running_command(&self) -> Option<(&'static str, Duration)> {
+        let shared = &self.inner.shared;
+        let time = shared
+            .command_timing
+            .running_for()
+            .or(shared.script_timing.running_for());
+        shared.running.locked().zip(time)
     }
 
     /// The number of deleted collections whose pages are still in the engine.

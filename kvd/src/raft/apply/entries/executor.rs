@@ -12,6 +12,7 @@ use kvd_core::keyspace::encoding::system_key;
 use kvd_core::keyspace::{Databases, Db, Failure, Finished, State, Txn, View};
 use kvd_core::level::{DOCUMENTS_LEVEL, OPERATIONS_LEVEL, SHARDS_LEVEL};
 use kvd_core::storage::Store;
+use kvd_core::work::RunningCommand;
 use kvd_core::{crash_point, search, shards, storage};
 use openraft::EntryPayload;
 use tokio::time::Instant;
@@ -73,6 +74,7 @@ pub struct Executor {
     /// Bytes applied since the last `take_applied_bytes`.
     applied_bytes: usize,
     precomputed: Arc<Precomputed>,
+    pub(crate) running: Arc<RunningCommand>,
     /// See [`Self::take_replay_work`].
     replay_work: Duration,
     /// See [`Self::take_rehearsed`].
@@ -150,6 +152,7 @@ impl Executor {
             routing: Arc::default(),
             applied_bytes: 0,
             precomputed: Arc::default(),
+            running: Arc::default(),
             replay_work: Duration::ZERO,
             rehearsed: Duration::ZERO,
         })
@@ -356,6 +359,7 @@ impl Executor {
             cursor.position.index(),
             cursor.position.time_ms,
         );
+        txn.report_commands(&self.running);
         if with_events {
             txn.note_events();
         }
