@@ -39,16 +39,27 @@ impl From<Stopped> for storage::Error {
     }
 }
 
-static THREAD_BYTES: OnceLock<fn() -> i64> = OnceLock::new();
+/// After a read of this size, free pages go back to the system. The next one may run on another
+/// thread, which would not reuse them.
+const PURGE_BYTES_MIN: usize = 32 << 20;
 
-/// Sets the function for the bytes that the calling thread has allocated, less those that it has
-/// freed. Without one, only the arguments of [`reserve`] count.
-pub fn measure_with(thread_bytes: fn() -> i64) {
-    THREAD_BYTES.get_or_init(|| thread_bytes);
+/// The functions of the process's allocator.
+pub struct Heap {
+    /// The bytes that the calling thread has allocated, less those that it has freed.
+    pub thread_bytes: fn() -> i64,
+    /// Returns free pages to the system.
+    pub purge: fn(),
+}
+
+static HEAP: OnceLock<Heap> = OnceLock::new();
+
+/// Without this call, only the arguments of [`reserve`] count.
+pub fn measure_with(heap: Heap) {
+    HEAP.get_or_init(|| heap);
 }
 
 fn thread_bytes() -> i64 {
-    THREAD_BYTES.get().map_or(0, |read| read())
+    HEAP.get().map_or(0, |heap| (heap.thread_bytes)())
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -62,6 +73,7 @@ thread_local! {
     static PHASE: Cell<Phase> = const { Cell::new(Phase::Off) };
     /// The part of [`thread_bytes`] that is not the read's.
     static OTHER_BYTES: Cell<i64> = const { Cell::new(0) };
+    static PEAK_BYTES: Cell<usize> = const { Cell::new(0) };
     static ALLOWANCE: RefCell<Option<Arc<dyn Allowance>>> = const { RefCell::new(None) };
 }
 
@@ -86,6 +98,11 @@ pub fn within<T>(
     OTHER_BYTES.set(thread_bytes() - held_bytes as i64);
     PHASE.set(Phase::Running);
     let result = read();
+    if PEAK_BYTES.take() >= held_bytes + PURGE_BYTES_MIN
+        && let Some(heap) = HEAP.get()
+    {
+        (heap.purge)();
+    }
     (PHASE.get() == Phase::Running)
         .then_some(result)
         .ok_or(Stopped)
@@ -108,6 +125,7 @@ pub fn reserve(bytes: usize) -> Result<(), Stopped> {
 
 fn ask(bytes: usize) -> Result<(), Stopped> {
     let held = usize::try_from(thread_bytes() - OTHER_BYTES.get()).unwrap_or(0);
+    PEAK_BYTES.set(PEAK_BYTES.get().max(held));
     // Vectors grow in steps, and a result is copied into its reply.
     let needed = bytes.saturating_add(held + held / 2);
     if ALLOWANCE.with_borrow(|it| it.as_ref().is_none_or(|it| it.allows(needed))) {

@@ -16,6 +16,7 @@ use super::record::{Header, Kind, RecordMeta, State, Version};
 use super::source::Source;
 use super::types::string::{append_to, visit_chunks};
 use super::{Databases, Db, Failure, KEY_BYTES_MAX, corruption, encoding, record};
+use crate::allowance;
 use crate::level::{FEATURE_LEVEL, Redis};
 use crate::storage::{self, Flow, Read, between, continue_if};
 use crate::work::Work;
@@ -254,6 +255,7 @@ impl<'a> View<'a> {
             right
         })?;
         if let Some((chunks, len)) = chunked {
+            allowance::reserve(len).map_err(storage::Error::from)?;
             let mut value = Vec::with_capacity(len);
             visit_chunks(&chunks?, 0..len, &mut append_to(&mut value))?;
             out(&value);

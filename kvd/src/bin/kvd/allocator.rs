@@ -6,6 +6,7 @@
 use std::ffi::CStr;
 use std::ptr;
 
+use kvd_core::allowance::Heap;
 use tikv_jemallocator::Jemalloc;
 
 #[global_allocator]
@@ -29,12 +30,23 @@ struct Options(*const std::ffi::c_char);
 #[expect(unsafe_code, reason = "what it points to never changes")]
 unsafe impl Sync for Options {}
 
-/// The bytes that this thread has allocated, less those that it has freed.
+pub(crate) const HEAP: Heap = Heap {
+    thread_bytes,
+    purge,
+};
+
+#[expect(unsafe_code, reason = "this control takes no argument")]
+fn purge() {
+    // 4096 stands for all arenas.
+    let (name, none) = (c"arena.4096.purge".as_ptr(), ptr::null_mut());
+    unsafe { tikv_jemalloc_sys::mallctl(name, none, ptr::null_mut(), none, 0) };
+}
+
 #[expect(
     unsafe_code,
     reason = "jemalloc keeps a thread's counters in place while it runs"
 )]
-pub(crate) fn thread_bytes() -> i64 {
+fn thread_bytes() -> i64 {
     thread_local! {
         static COUNTERS: [*const u64; 2] =
             [counter(c"thread.allocatedp"), counter(c"thread.deallocatedp")];

@@ -32,7 +32,7 @@ use self::cli::{Command, Invocation};
 use self::failed::{Failed, Result};
 
 fn main() {
-    kvd_core::allowance::measure_with(allocator::thread_bytes);
+    kvd_core::allowance::measure_with(allocator::HEAP);
     let result = cli::parse().and_then(|invocation| match invocation {
         Invocation::Node(node) => run::run(*node),
         Invocation::Command(command) => execute(*command),
