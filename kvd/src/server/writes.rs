@@ -109,7 +109,8 @@ impl Writer {
         group.grant = grant;
         group.author = session.tracker.author();
         group.caller = session.script_caller(requests.clone());
-        group.is_heavy = division == Division::Allowed { is_heavy: true };
+        group.is_heavy = std::mem::take(&mut session.has_spooled_write)
+            || division == Division::Allowed { is_heavy: true };
         // A tracking client's scripts add a reply, which only its place distinguishes from a command's.
         if division != Division::Forbidden
             && group.len() > 1

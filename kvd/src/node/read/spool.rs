@@ -68,6 +68,15 @@ pub(crate) struct SpooledPiece {
     crc: u32,
 }
 
+/// See [`ReplySpool::hold_heavy_writes`].
+struct Unspooled(Arc<DiskGuard>);
+
+impl Drop for Unspooled {
+    fn drop(&mut self) {
+        self.0.unspooled.fetch_sub(1, Relaxed);
+    }
+}
+
 impl ReplySpool {
     pub(in crate::node) fn new(
         dir: PathBuf,
@@ -92,6 +101,13 @@ impl ReplySpool {
     pub(crate) fn with_floor(dir: &std::path::Path, floor: u64) -> Self {
         let disk = DiskGuard::new(dir, dir.to_owned(), Some(floor));
         Self::new(dir.to_owned(), Arc::new(disk), Arc::new(Threads))
+    }
+
+    /// Keeps heavy batches out of the log until the result is dropped. Apply can make their replies
+    /// faster than the spool takes them.
+    pub(crate) fn hold_heavy_writes(&self) -> impl Send + use<> {
+        self.disk.unspooled.fetch_add(1, Relaxed);
+        Unspooled(self.disk.clone())
     }
 
     /// The size of all pieces.

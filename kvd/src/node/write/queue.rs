@@ -1,6 +1,7 @@
 //! The proposer's queue: which batches the next entry takes, and which ones come back from it.
 
 use std::collections::VecDeque;
+use std::sync::atomic::Ordering::Relaxed;
 
 use kvd_core::lock::Locked as _;
 use kvd_core::resp::Reply;
@@ -61,9 +62,17 @@ impl Proposer {
         taken
     }
 
-    /// Whether all queued batches have to wait for the heavy entry in flight.
+    /// How many heavy batches the next entry may take.
+    pub(super) fn heavy_allowance(&self) -> usize {
+        if self.core.disk.unspooled.load(Relaxed) > 0 {
+            return 0;
+        }
+        self.heavy.allowance()
+    }
+
+    /// Whether all queued batches have to wait for the last heavy entry.
     pub(super) fn is_paced(&self) -> bool {
-        self.heavy.allowance() == 0 && self.queue.locked().iter().all(|job| job.group.is_heavy)
+        self.heavy_allowance() == 0 && self.queue.locked().iter().all(|job| job.group.is_heavy)
     }
 
     pub(super) fn is_empty(&self) -> bool {

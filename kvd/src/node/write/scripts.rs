@@ -68,7 +68,7 @@ impl Proposer {
     /// the whole log. Unless `permit` has or can get the predecessors for that, it first waits until the
     /// log is applied, and takes nothing if `term` ends meanwhile.
     pub(super) async fn take_jobs(&self, term: u64, permit: &mut AppendPermit) -> (Vec<Job>, bool) {
-        let mut jobs = self.take(self.heavy.allowance());
+        let mut jobs = self.take(self.heavy_allowance());
         if !any(&jobs) {
             return (jobs, false);
         }
@@ -85,7 +85,7 @@ impl Proposer {
                 _ = leadership.wait_for(|now| *now != Leadership::Mine { term }) => return (Vec::new(), false),
                 _ = progress.wait_for(|progress| progress.index >= last) => {}
             }
-            jobs = self.take(self.heavy.allowance());
+            jobs = self.take(self.heavy_allowance());
         }
         // A reset acts at the start of its entry, so it must not be among batches that may be deferred.
         if let Some(reset) = jobs.iter().position(|job| resets_time(&job.group)) {

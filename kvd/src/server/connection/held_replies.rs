@@ -16,12 +16,15 @@ impl Connection {
         replies: Vec<Reply>,
         order: &[Option<Reply>],
     ) -> Result<usize, Disconnected> {
+        let are_applied = self.claim.is_none();
         let held = self
             .shared
             .reader
-            .hold(replies, self.session.protocol)
+            .hold(replies, self.session.protocol, are_applied)
             .await;
         self.claim = None;
+        self.session.has_spooled_write =
+            are_applied && held.iter().any(|it| matches!(it, HeldReply::Encoded(_)));
         self.send_in_order(held, order).await
     }
 

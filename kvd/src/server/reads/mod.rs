@@ -67,7 +67,12 @@ impl Reader {
     }
 
     /// Finds a place for large replies that were built elsewhere: shared memory, or else the spool.
-    pub(super) async fn hold(&self, replies: Vec<Reply>, protocol: Protocol) -> Vec<HeldReply> {
+    pub(super) async fn hold(
+        &self,
+        replies: Vec<Reply>,
+        protocol: Protocol,
+        are_applied: bool,
+    ) -> Vec<HeldReply> {
         let store = self.replies().clone();
         if replies.iter().map(Reply::bytes).sum::<usize>() <= store.room() {
             return replies
@@ -75,6 +80,8 @@ impl Reader {
                 .map(|reply| store.leasing(reply))
                 .collect();
         }
+        let spool = store.spool.as_ref().filter(|_| are_applied);
+        let _paced = spool.map(|spool| spool.hold_heavy_writes());
         let permit = self.views.worker_reads.permit().await;
         let held = env::blocking(&*self.env.workers, move || {
             let (_permit, mut collector) = (permit, Collector::new(&store, None, protocol, true));

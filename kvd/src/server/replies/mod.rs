@@ -32,7 +32,7 @@ const WITHOUT_SPOOL_DIVISOR: usize = 2;
 
 /// The memory and the spool that all connections share.
 pub(crate) struct ReplyStore {
-    spool: Option<Arc<ReplySpool>>,
+    pub(super) spool: Option<Arc<ReplySpool>>,
     budget_bytes: AtomicUsize,
     leased_bytes: AtomicUsize,
 }

@@ -56,6 +56,9 @@ pub(crate) struct Session {
     /// The log index of this connection's last write.
     #[new(default)]
     pub(crate) last_write: u64,
+    /// Its replies did not fit in memory, so the next write counts as heavy.
+    #[new(default)]
+    pub(crate) has_spooled_write: bool,
     #[new(default)]
     pub(crate) transaction: Option<Transaction>,
     #[new(value = "ReplyMode::On")]
