@@ -3,6 +3,7 @@
 pub(crate) mod budget;
 pub(crate) mod documents;
 pub(crate) mod engine_share;
+pub(crate) mod heavy;
 pub(crate) mod import;
 pub(crate) mod large_reply;
 pub(crate) mod larger;

@@ -3,6 +3,7 @@
 use super::table::RECOVERY_TARGET_SECONDS;
 use super::{Comparison, Many, Method, Round, Row};
 use crate::methods::budget::BUDGET_MIB;
+use crate::methods::heavy::Heavy;
 use crate::methods::larger;
 use crate::systems::Spec;
 use crate::work::Requests::Command;
@@ -17,6 +18,13 @@ pub(super) const ROWS: &[Row] = &[
     budget("budget-1k", "peak resident MiB, `--maxmemory 128mb`, 1 kB values", 1000),
     Row::new("budget-reply", "peak resident MiB, `--maxmemory 128mb`, LRANGE of 300 MB", "-",
         Method::LargeReply).at_most(200.0),
+    heavy("heavy-expire", "p99 beside EXPIRE of 300 values of 1 MB, ms",
+        Heavy { fill: "SET <key> <document>", keys: 300, depth: 300, ..on_document("EXPIRE <key> 9000") }),
+    heavy("heavy-incr", "p99 beside 50 pipelines of JSON.NUMINCRBY in 700 kB, ms",
+        Heavy { bytes: 700_000, clients: 50, depth: 20, ..on_document("JSON.NUMINCRBY <key> $.n 1") }),
+    heavy("heavy-nx", "p99 beside JSON.SET NX in 1 MB, ms", on_document("JSON.SET <key> $.n 1 NX")),
+    heavy("heavy-append", "p99 beside JSON.ARRAPPEND in 1 MB, ms", on_document("JSON.ARRAPPEND <key> $.list 1")),
+    heavy("heavy-get", "p99 beside JSON.GET of an element in 1 MB, ms", on_document("JSON.GET <key> $.list[-1]")),
 ];
 
 /// These share one node and one peer.
@@ -55,4 +63,19 @@ const fn larger(id: &'static str, what: &'static str, engine: &'static str) -> R
 
 const fn budget(id: &'static str, what: &'static str, value_bytes: u32) -> Row {
     Row::new(id, what, "-", Method::Budget(value_bytes)).at_most(1.25 * BUDGET_MIB as f64)
+}
+
+const fn heavy(id: &'static str, what: &'static str, load: Heavy) -> Row {
+    Row::new(id, what, "-", Method::Heavy(load)).at_most(100.0)
+}
+
+const fn on_document(command: &'static str) -> Heavy {
+    Heavy {
+        fill: "JSON.SET <key> $ <document>",
+        keys: 1,
+        bytes: 1_000_000,
+        command,
+        clients: 1,
+        depth: 1000,
+    }
 }

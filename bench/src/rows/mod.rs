@@ -9,6 +9,7 @@ mod table;
 
 use serde::{Deserialize, Serialize};
 
+use crate::methods::heavy::Heavy;
 use crate::methods::shards::Figure;
 use crate::methods::{self, size};
 use crate::systems::{Kind, Spec};
@@ -83,6 +84,8 @@ pub(crate) enum Method {
     Larger(&'static str),
     /// Peak memory during a reply that exceeds the budget.
     LargeReply,
+    /// A light client's latency beside this load.
+    Heavy(Heavy),
     /// Peak memory under `--maxmemory`, with values of this many bytes.
     Budget(u32),
     /// The time from a start after `kill -9` to the first reply.
