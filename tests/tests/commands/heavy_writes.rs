@@ -5,8 +5,8 @@ use std::thread;
 
 use kvd::resp::Reply;
 use kvd_tests::{
-    Client, Node, alone, assert_equal_replicas, assert_error, cluster, leader, shared,
-    transfer_leadership, until,
+    Client, Node, alone, assert_equal_replicas, assert_error, cluster, cluster_with, leader,
+    shared, transfer_leadership, until, words,
 };
 
 use super::limits::peak_memory_mib;
@@ -18,14 +18,14 @@ const MB: usize = 1_000_000;
 /// A container of this size must be enough for [`small_node`].
 const CONTAINER_MIB: u64 = 256;
 
-fn small_node(root: &Path) -> Node {
+pub(super) fn small_node(root: &Path) -> Node {
     let mut node = Node::new(root, "node0", "redb").with(&["--maxmemory", "128mb"]);
     node.start();
     node
 }
 
 #[track_caller]
-fn assert_fits(node: &Node, what: &str) {
+pub(super) fn assert_fits(node: &Node, what: &str) {
     let peak = peak_memory_mib(node);
     println!("{what}: peak memory {peak} MiB");
     assert!(peak < CONTAINER_MIB, "{what}: {peak} MiB");
@@ -36,7 +36,7 @@ fn set_document(client: &mut Client, bytes: usize) {
     assert_eq!(client.call(&["JSON.SET", "d", "$", &document]), Reply::Ok);
 }
 
-fn repeated(count: usize, request: impl Fn(usize) -> String) -> String {
+pub(super) fn repeated(count: usize, request: impl Fn(usize) -> String) -> String {
     (0..count).map(request).collect::<Vec<_>>().join("; ")
 }
 
@@ -207,7 +207,7 @@ fn a_restore_executes_deferred_writes_once() {
     let mut node = archiving(temp.path(), "node0", &[]);
     node.start();
     let mut client = node.client();
-    set_document(&mut client, 700_000);
+    set_document(&mut client, MB);
     let before = archived(&node);
     client.asks(
         &repeated(WRITES, |_| "JSON.NUMINCRBY d .n 1".into()),
@@ -217,4 +217,57 @@ fn a_restore_executes_deferred_writes_once() {
     node.kill();
     let copy = restored(temp.path(), "fjall", &[]);
     copy.client().asks("JSON.GET d .n", &WRITES.to_string());
+}
+
+/// Reads give up on a long command soon.
+const IMPATIENT: [&str; 4] = ["--hold", "400", "--script-time-limit", "1"];
+
+/// Returns a request that takes seconds to apply.
+fn long_unlink(client: &mut Client) -> String {
+    const TEXTS: usize = 100;
+    until("the index is created", || {
+        client.call(&words("FT.CREATE i PREFIX 1 t SCHEMA t TEXT")) == Reply::Ok
+    });
+    for n in 0..TEXTS {
+        let text: String = (0..400).map(|word| format!("w{} ", 7 * n + word)).collect();
+        assert_eq!(
+            client.call(&["HSET", &format!("t{n}"), "t", &text]),
+            Reply::Int(1)
+        );
+    }
+    (0..TEXTS).fold("UNLINK".to_owned(), |line, n| format!("{line} t{n}"))
+}
+
+#[test]
+fn a_sole_member_serves_reads_during_a_long_command() {
+    let (_alone, temp) = (alone(), tempfile::tempdir().unwrap());
+    let node = small_node(temp.path());
+    let (mut heavy, mut light) = (node.client(), node.client());
+    let unlink = long_unlink(&mut heavy);
+    heavy.say(&unlink);
+    // A few reads may come before the command is in the log.
+    for _ in 0..200 {
+        light.asks("EXISTS t0 t99", "2");
+    }
+    heavy.hears("100");
+    light.asks("EXISTS t0 t99", "0");
+}
+
+#[test]
+fn an_error_behind_a_long_command_names_it() {
+    let (_alone, temp) = (alone(), tempfile::tempdir().unwrap());
+    let nodes = cluster_with(temp.path(), &["redb", "redb"], &IMPATIENT);
+    let (mut heavy, mut light) = (nodes[0].client(), nodes[1].client());
+    let unlink = long_unlink(&mut heavy);
+    until("the follower has caught up", || {
+        light.call(&words("EXISTS t0 t99")) == Reply::Int(2)
+    });
+    heavy.say(&unlink);
+    let mut reply = Reply::Null;
+    until("the command holds up a read", || {
+        reply = light.call(&words("EXISTS t0 t99"));
+        reply != Reply::Int(2)
+    });
+    assert_error(reply, "BUSY a long 'unlink' command");
+    heavy.hears("100");
 }

@@ -8,6 +8,8 @@ pub(crate) mod data_types;
 pub(crate) mod databases;
 pub(crate) mod expiry;
 pub(crate) mod golden;
+mod heavy_reads;
+mod heavy_table;
 mod heavy_writes;
 pub(crate) mod large_replies;
 pub(crate) mod limits;

@@ -1,0 +1,168 @@
+//! Many clients whose reads, replies or messages take much memory.
+
+use std::net::Shutdown;
+use std::thread;
+
+use kvd::resp::Reply;
+use kvd_tests::{Client, Node, alone, assert_error, shared, until, words};
+
+use super::heavy_writes::{assert_fits, repeated, small_node};
+use crate::dialogue::{Dialogue as _, shown};
+
+const MB: usize = 1_000_000;
+
+fn at_once(node: &Node, clients: usize, each: impl Fn(Client) + Sync) {
+    thread::scope(|scope| {
+        for client in (0..clients).map(|_| node.client()).collect::<Vec<_>>() {
+            scope.spawn(|| each(client));
+        }
+    });
+}
+
+/// Creates the index `i`, whose hashes have 1 MB each.
+fn large_hashes(node: &Node, count: usize) {
+    let (mut client, body) = (node.client(), "x".repeat(MB));
+    client.asks("FT.CREATE i SCHEMA n NUMERIC", "OK");
+    for n in 0..count {
+        assert_eq!(
+            client.call(&["HSET", &format!("h{n}"), "n", "1", "body", &body]),
+            Reply::Int(2)
+        );
+    }
+}
+
+#[test]
+fn forty_readers_of_a_large_document_fit_the_container() {
+    let (_alone, temp) = (alone(), tempfile::tempdir().unwrap());
+    let mut node = small_node(temp.path());
+    let element = format!(r#"{{"a":"{}"}}"#, "x".repeat(190));
+    let document = format!(r#"{{"l":[{}],"n":7}}"#, vec![element; 25_000].join(","));
+    assert_eq!(
+        node.client().call(&["JSON.SET", "d", "$", &document]),
+        Reply::Ok
+    );
+    // Each reader now gets the document from the engine.
+    assert_eq!(node.terminate(), Some(0));
+    node.start();
+    for (read, reply) in [("JSON.GET d $.n", "[7]"), ("JSON.TYPE d $..n", "[integer]")] {
+        at_once(&node, 40, |mut client| client.asks(read, reply));
+        assert_fits(&node, read);
+    }
+}
+
+#[test]
+fn a_dozen_searches_with_large_results_fit_the_container() {
+    let (_alone, temp) = (alone(), tempfile::tempdir().unwrap());
+    let node = small_node(temp.path());
+    large_hashes(&node, 60);
+    at_once(&node, 12, |mut client| {
+        assert_eq!(client.run("FT.SEARCH i * LIMIT 0 60").bytes() / MB, 60);
+    });
+    assert_fits(&node, "FT.SEARCH");
+}
+
+#[test]
+fn unread_replies_of_transactions_and_writes_fit_the_container() {
+    const CLIENTS: u64 = 30;
+    let (_alone, temp) = (alone(), tempfile::tempdir().unwrap());
+    let node = small_node(temp.path());
+    node.client().call(&["SET", "k", &"x".repeat(MB)]);
+    for read in ["GET k", "GETEX k"] {
+        let mut clients: Vec<_> = (0..CLIENTS).map(|_| node.client()).collect();
+        for client in &mut clients {
+            client.asks("MULTI", "OK");
+            client.asks(
+                &repeated(16, |_| read.into()),
+                &repeated(16, |_| "QUEUED".into()),
+            );
+        }
+        clients.iter_mut().for_each(|client| client.say("EXEC"));
+        for client in &clients {
+            client.split_writer().peek(&mut [0]).unwrap();
+        }
+        for client in &mut clients {
+            assert_eq!(client.receive().unwrap().bytes() / MB, 16);
+        }
+        assert_fits(&node, read);
+    }
+}
+
+#[test]
+fn an_oversized_query_holds_up_only_its_like_and_ends_with_its_client() {
+    let (_shared, temp) = (shared(), tempfile::tempdir().unwrap());
+    let node = small_node(temp.path());
+    large_hashes(&node, 20);
+    let (mut endless, mut other) = (node.client(), node.client());
+    let steps = " APPLY strlen(upper(lower(upper(lower(upper(@body)))))) AS a".repeat(200);
+    endless.say(&format!(
+        "FT.AGGREGATE i * TIMEOUT 0 LOAD 2 @n @body SORTBY 1 @n MAX 20{steps}"
+    ));
+    until("the query is oversized", || {
+        node.info_number("oversized_reads") == 1
+    });
+    assert_eq!(other.run("FT.SEARCH i * LIMIT 0 2").bytes() / MB, 2);
+    assert_error(
+        other.call(&words("FT.SEARCH i * LIMIT 0 20 TIMEOUT 1000")),
+        "Timeout limit",
+    );
+    drop(endless);
+    assert_eq!(other.run("FT.SEARCH i * LIMIT 0 20").bytes() / MB, 20);
+    assert_eq!(node.info("cmdstat_ft.aggregate"), None);
+    other.say("FT.SEARCH i * LIMIT 0 0");
+    other.split_writer().shutdown(Shutdown::Write).unwrap();
+    other.hears("[20]");
+}
+
+fn subscriber(node: &Node, channel: &str) -> Client {
+    let mut client = node.client();
+    client.asks(
+        &format!("SUBSCRIBE {channel}"),
+        &format!("[subscribe {channel} 1]"),
+    );
+    client
+}
+
+#[test]
+fn the_slowest_of_many_lagging_subscribers_are_closed() {
+    const LAGGING: usize = 20;
+    let (_alone, temp) = (alone(), tempfile::tempdir().unwrap());
+    let node = small_node(temp.path());
+    let lagging: Vec<_> = (0..LAGGING)
+        .map(|n| subscriber(&node, &n.to_string()))
+        .collect();
+    let (mut prompt, mut publisher) = (subscriber(&node, "0"), node.client());
+    let message = "x".repeat(MB / 4);
+    for _ in 0..100 {
+        for n in 0..LAGGING {
+            publisher.call(&["PUBLISH", &n.to_string(), &message]);
+        }
+        assert!(prompt.receive().unwrap().bytes() > message.len());
+    }
+    assert_fits(&node, "PUBLISH");
+    node.await_log("closing a slow subscriber");
+    drop(lagging);
+    until("no message is left", || {
+        node.info_number("push_memory_bytes") == 0
+    });
+}
+
+#[test]
+fn lagging_subscribers_of_one_channel_share_its_messages_and_lose_none() {
+    const MESSAGES: usize = 2000;
+    let (_alone, temp) = (alone(), tempfile::tempdir().unwrap());
+    let node = small_node(temp.path());
+    let mut lagging: Vec<_> = (0..20).map(|_| subscriber(&node, "c")).collect();
+    let (mut publisher, pad) = (node.client(), "x".repeat(12_000));
+    for n in 0..MESSAGES {
+        assert_eq!(
+            publisher.call(&["PUBLISH", "c", &format!("{n}{pad}")]),
+            Reply::Int(20)
+        );
+    }
+    for n in 0..MESSAGES {
+        for client in &mut lagging {
+            assert!(shown(&client.receive().unwrap()).starts_with(&format!("[message c {n}x")));
+        }
+    }
+    assert_fits(&node, "PUBLISH");
+}
