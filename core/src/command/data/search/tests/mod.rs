@@ -201,12 +201,12 @@ fn a_malformed_path_to_return_is_refused() {
 
 #[test]
 fn short_writes_and_deletions_count_as_work_for_an_index() {
-    let bytes = |line: &str| {
+    let work = |line: &str| {
         let args = words(line);
-        super::indexed_bytes(lookup(&args).unwrap(), args.len(), line.len())
+        lookup(&args).unwrap().estimated_work(&args)
     };
     let lines = ["HINCRBY d:1 n 1", "DEL d:1 d:2", "HGET d:1 n", "LPUSH l x"];
-    assert_eq!(lines.map(bytes), [512, 1024, 0, 0]);
+    assert_eq!(lines.map(work), [64 << 10, 128 << 10, 0, 0]);
 }
 
 #[test]
