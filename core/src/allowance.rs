@@ -11,7 +11,6 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use crate::resp::Reply;
-use crate::storage;
 
 /// Decides for one read.
 pub trait Allowance {
@@ -30,12 +29,6 @@ pub struct Stopped;
 impl From<Stopped> for Reply {
     fn from(stopped: Stopped) -> Self {
         Reply::error(format!("ERR {stopped}"))
-    }
-}
-
-impl From<Stopped> for storage::Error {
-    fn from(stopped: Stopped) -> Self {
-        storage::Error::new(storage::ErrorKind::Closed, stopped.to_string())
     }
 }
 

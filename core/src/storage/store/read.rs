@@ -5,10 +5,12 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 use super::pins::{Kind, Pin};
 use super::{Shared, Store};
-use crate::allowance;
+use crate::allowance::{self, Stopped};
 use crate::storage::before_images::SHORT_GETS;
 use crate::storage::snapshot::Snapshot;
-use crate::storage::{Engine, EngineView, Flow, Mark, Range, Read, Result, SharedValue, ShortKey};
+use crate::storage::{
+    Engine, EngineView, Error, ErrorKind, Flow, Mark, Range, Read, Result, SharedValue, ShortKey,
+};
 
 /// The versions that a reader may evict to make room.
 const TRIM_EFFORT: usize = 1024;
@@ -237,6 +239,12 @@ impl Read for ReadView {
             })
         })?;
         Ok(allowance::reserve(0)?)
+    }
+}
+
+impl From<Stopped> for Error {
+    fn from(stopped: Stopped) -> Self {
+        Error::new(ErrorKind::Closed, stopped.to_string())
     }
 }
 
