@@ -32,6 +32,11 @@ impl From<Stopped> for Reply {
     }
 }
 
+/// The error of a read whose time limit has passed, in Redis's words.
+pub fn timed_out() -> Reply {
+    Reply::error("Timeout limit was reached")
+}
+
 /// After a read of this size, free pages go back to the system. The next one may run on another
 /// thread, which would not reuse them.
 const PURGE_BYTES_MIN: usize = 32 << 20;

@@ -9,6 +9,7 @@ use super::schema::{Field, FieldKind, Schema};
 use crate::json::{self, Evaluator, Path, Value};
 use crate::keyspace::types::hash::Hash;
 use crate::keyspace::{Failure, Kind, View};
+use crate::{allowance, storage};
 
 /// A path may select one value many times. A field's values may be this many times as large as their
 /// document, which no path without such repeats reaches.
@@ -83,8 +84,10 @@ impl<'a> Content<'a> {
         let root = match parsed.get() {
             Some(root) => root,
             None => {
-                let root = json::parse(text)
-                    .map_err(|_| Failure::corrupt("a JSON document is damaged"))?;
+                let root = json::parse(text);
+                // A stopped read ends the parse too, which is no damage.
+                allowance::reserve(0).map_err(storage::Error::from)?;
+                let root = root.map_err(|_| Failure::corrupt("a JSON document is damaged"))?;
                 parsed.get_or_init(|| root)
             }
         };

@@ -33,7 +33,6 @@ mod text;
 pub(crate) mod upkeep;
 mod vector;
 
-pub use self::evaluate::timed_out;
 pub(crate) use error::SearchError;
 pub(crate) use evaluate::Budget;
 pub use info::create_args;

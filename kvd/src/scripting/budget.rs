@@ -5,6 +5,7 @@ use std::sync::atomic::Ordering::SeqCst;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use kvd_core::allowance;
 use kvd_core::resp::Reply;
 use tokio::time::Instant;
 
@@ -71,6 +72,9 @@ impl Budget {
         }
         if self.is_cancelled() {
             self.abort(Reply::error("ERR script cancelled; nothing was written"));
+        }
+        if let Err(stopped) = allowance::reserve(0) {
+            self.abort(stopped.into());
         }
         self.abort.get().map_or(Ok(()), |_| Err(Aborted))
     }

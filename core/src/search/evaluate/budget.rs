@@ -19,11 +19,6 @@ const BYTES_MAX: usize = 256 << 20;
 /// The clock is read after about this many rows.
 const ROWS_PER_CHECK: usize = 8192;
 
-/// The error of a query whose time is over, in Redis's words.
-pub fn timed_out() -> Reply {
-    Reply::error("Timeout limit was reached")
-}
-
 pub(crate) struct Budget<'a> {
     elapsed: &'a dyn Fn() -> Duration,
     time_max: Duration,
@@ -67,7 +62,7 @@ impl<'a> Budget<'a> {
     /// Reads the clock, and fails if the time is over or the query was stopped.
     pub(in crate::search) fn check_time(&self) -> Result<(), Reply> {
         if !self.has_time() {
-            return Err(timed_out());
+            return Err(allowance::timed_out());
         }
         Ok(allowance::reserve(0)?)
     }

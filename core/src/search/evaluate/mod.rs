@@ -18,7 +18,6 @@ use std::collections::{BTreeMap, HashMap};
 use bytes::Bytes;
 
 pub(crate) use self::budget::Budget;
-pub use self::budget::timed_out;
 use self::expired::Expired;
 pub(super) use self::hits::Hit;
 use self::scoring::{Scoring, Size};

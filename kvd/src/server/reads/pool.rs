@@ -13,10 +13,9 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use derive_new::new;
-use kvd_core::allowance::Allowance;
+use kvd_core::allowance::{Allowance, timed_out};
 use kvd_core::lock::Locked as _;
 use kvd_core::resp::Reply;
-use kvd_core::search;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, timeout_at};
 
@@ -29,6 +28,13 @@ const SMALL_BYTES: usize = 1 << 20;
 
 /// The pool has this many equal shares, whose size follows the memory budget.
 const SHARES: usize = 4096;
+
+/// One read gets at most half of them, so that no single slow read holds up those that fit.
+const READ_SHARES_MAX: usize = SHARES / 2;
+
+/// With a small budget the pool has this size, or a quarter of the budget. The excess is part of
+/// what the plan keeps for the process.
+const POOL_BYTES_MIN: usize = 24 << 20;
 
 /// The longest wait of a read that has no time limit. It equals the longest TIMEOUT of a query.
 const WAIT_MAX: Duration = Duration::from_secs(600);
@@ -88,14 +94,16 @@ impl ReadPool {
     }
 
     fn share_bytes(&self) -> usize {
-        (self.replies.budget_bytes() / READ_POOL_PART / SHARES).max(1)
+        let budget = self.replies.budget_bytes();
+        ((budget / READ_POOL_PART).max(POOL_BYTES_MIN.min(budget / 4)) / SHARES).max(1)
     }
 
-    /// The shares for `bytes` and as much again, with their size. `None` if `bytes` exceed the pool.
+    /// The shares for `bytes` and as much again, with their size. `None` for an oversized read.
     fn shares_for(&self, bytes: usize) -> Option<(u32, usize)> {
         let share_bytes = self.share_bytes();
-        let needed = Some(bytes.div_ceil(share_bytes)).filter(|shares| *shares <= SHARES)?;
-        let shares = (2 * needed).min(SHARES);
+        let needed =
+            Some(bytes.div_ceil(share_bytes)).filter(|shares| *shares <= READ_SHARES_MAX)?;
+        let shares = (2 * needed).min(READ_SHARES_MAX);
         Some((shares as u32, shares * share_bytes))
     }
 }
@@ -125,7 +133,7 @@ impl Claim {
         else {
             return Err(held
                 .time_limit
-                .map_or_else(outcome::no_read_memory, |_| search::timed_out()));
+                .map_or_else(outcome::no_read_memory, |_| timed_out()));
         };
         self.0.held.locked().permit = permit.ok();
         self.0.granted_bytes.store(bytes, Relaxed);
@@ -189,17 +197,17 @@ mod tests {
 
     const MIB: usize = 1 << 20;
 
-    /// Reads that share 16 MiB.
+    /// Reads that share 32 MiB.
     fn claims<const N: usize>() -> [Claim; N] {
-        let replies = ReplyStore::new(None, 16 * MIB * READ_POOL_PART);
+        let replies = ReplyStore::new(None, 32 * MIB * READ_POOL_PART);
         let pool = Arc::new(ReadPool::new(replies.into()));
         [(); N].map(|()| pool.claim())
     }
 
     #[tokio::test(start_paused = true)]
     async fn reads_that_outgrow_each_other_run_in_turn_and_small_ones_pass() {
-        let [huge, first, second, late] = claims();
-        assert!(huge.0.allows(500 * MIB));
+        let [huge, slow, first, second, late] = claims();
+        assert!(huge.0.allows(500 * MIB) && slow.0.allows(16 * MIB));
         assert!(first.0.allows(4 * MIB) && second.0.allows(4 * MIB));
         assert!(!first.0.allows(9 * MIB) && !second.0.allows(9 * MIB));
         let mut second_wait = pin!(second.wait(Instant::now()));
@@ -219,7 +227,7 @@ mod tests {
         assert!(huge.0.allows(17 * MIB));
         query.0.limit_time(Duration::from_secs(2));
         assert!(!query.0.allows(17 * MIB) && !other.0.allows(17 * MIB));
-        assert_eq!(query.wait(began).await, Err(search::timed_out()));
+        assert_eq!(query.wait(began).await, Err(timed_out()));
         assert_eq!(began.elapsed(), Duration::from_secs(2));
         assert_eq!(other.wait(began).await, Err(outcome::no_read_memory()));
     }
