@@ -30,7 +30,7 @@ pub use self::descriptors::raise_descriptor_limit;
 pub(crate) use self::lane::{Lane, NotingProgress, note_progress};
 pub(crate) use self::memory::MemoryLimits;
 pub use self::net::Tcp;
-pub(crate) use self::net::is_local;
+pub(crate) use self::net::{fully_closed, is_local};
 #[doc(hidden)]
 pub use self::resolver::Resolver;
 pub(crate) use self::tasks::scoped_rng;

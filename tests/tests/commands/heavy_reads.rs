@@ -4,7 +4,7 @@ use std::net::Shutdown;
 use std::thread;
 
 use kvd::resp::Reply;
-use kvd_tests::{Client, Node, alone, assert_error, shared, until, words};
+use kvd_tests::{Client, Node, alone, assert_error, shared, until};
 
 use super::heavy_writes::{assert_fits, repeated, small_node};
 use crate::dialogue::{Dialogue as _, shown};
@@ -101,16 +101,18 @@ fn an_oversized_query_holds_up_only_its_like_and_ends_with_its_client() {
         node.info_number("oversized_reads") == 1
     });
     assert_eq!(other.run("FT.SEARCH i * LIMIT 0 2").bytes() / MB, 2);
-    assert_error(
-        other.call(&words("FT.SEARCH i * LIMIT 0 20 TIMEOUT 1000")),
-        "Timeout limit",
-    );
+    // A client that has closed only its sending side still gets its replies.
+    let mut half_closed = node.client();
+    half_closed.say("FT.SEARCH i * LIMIT 0 20 TIMEOUT 1500; PING");
+    half_closed
+        .split_writer()
+        .shutdown(Shutdown::Write)
+        .unwrap();
+    assert_error(half_closed.receive().unwrap(), "Timeout limit");
+    half_closed.hears("PONG");
     drop(endless);
     assert_eq!(other.run("FT.SEARCH i * LIMIT 0 20").bytes() / MB, 20);
     assert_eq!(node.info("cmdstat_ft.aggregate"), None);
-    other.say("FT.SEARCH i * LIMIT 0 0");
-    other.split_writer().shutdown(Shutdown::Write).unwrap();
-    other.hears("[20]");
 }
 
 #[test]

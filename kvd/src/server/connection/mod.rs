@@ -54,7 +54,7 @@ use crate::env::{self, BoxFuture, Stream};
 /// When the server stops, requests that are already on their way get this long to arrive.
 const STOP_GRACE: Duration = Duration::from_millis(100);
 
-/// A blocking command or a query gets this long after the client has closed its writing side. The
+/// A blocking command gets this long to finish after the client has closed its writing side. The
 /// server cannot tell a client that still waits for replies from one that is gone.
 const HALF_CLOSE_GRACE: Duration = Duration::from_secs(1);
 

@@ -24,7 +24,7 @@ use kvd_core::resp::OutputBuffer;
 use tokio::io::{AsyncReadExt as _, AsyncWrite as _, AsyncWriteExt as _};
 use tokio::time::{Instant, timeout, timeout_at};
 
-use crate::env::Stream;
+use crate::env::{self, Stream};
 use crate::metrics::Metrics;
 use crate::server::clients::{ClientEntry, Clients};
 
@@ -68,6 +68,8 @@ pub(super) struct Socket {
     mode: InputMode,
     /// The client has closed its writing side. It may still read.
     eof: bool,
+    /// See [`env::fully_closed`].
+    has_probed: bool,
     pub(crate) out: OutputBuffer,
     /// The stream has taken all of `out` but not sent it yet, as happens with TLS.
     unflushed: bool,
@@ -100,6 +102,7 @@ impl Socket {
             query_bytes_max: usize::MAX,
             mode: InputMode::Keep,
             eof: false,
+            has_probed: false,
             out: OutputBuffer::new(),
             unflushed: false,
         }
@@ -381,8 +384,8 @@ impl Socket {
         }
     }
 
-    /// Like [`unless_gone`](Self::unless_gone), for work that ends by itself. It reads only a little
-    /// ahead, so that a long pipeline keeps its backpressure.
+    /// Drops `work` if the client is killed, or `grace` after it has closed both sides. It reads only
+    /// a little ahead, so that a long pipeline keeps its backpressure.
     pub(super) async fn while_connected<T>(
         &mut self,
         work: impl Future<Output = T>,
@@ -401,6 +404,8 @@ impl Socket {
                 }
             }
             tokio::time::sleep(grace).await;
+            let probes = !std::mem::replace(&mut self.has_probed, true);
+            env::fully_closed(&self.stream, probes).await;
         };
         tokio::select! {
             biased;
