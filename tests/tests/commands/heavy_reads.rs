@@ -127,6 +127,25 @@ fn read_only_scripts_that_build_large_tables_fit_the_container() {
     assert_fits(&node, "EVAL_RO");
 }
 
+#[test]
+fn a_large_entry_for_many_blocked_readers_fits_the_container() {
+    let (_alone, temp) = (alone(), tempfile::tempdir().unwrap());
+    let node = small_node(temp.path());
+    let mut readers: Vec<_> = (0..40).map(|_| node.client()).collect();
+    readers
+        .iter_mut()
+        .for_each(|it| it.say("XREAD BLOCK 0 STREAMS other s $ $"));
+    until("all are blocked", || {
+        node.info_number("blocked_clients") == 40
+    });
+    node.client()
+        .call(&["XADD", "s", "*", "f", &"x".repeat(6 * MB)]);
+    for reader in &mut readers {
+        assert_eq!(reader.receive().unwrap().bytes() / MB, 6);
+    }
+    assert_fits(&node, "XREAD");
+}
+
 fn subscriber(node: &Node, channel: &str) -> Client {
     let mut client = node.client();
     client.asks(

@@ -121,6 +121,33 @@ fn other_clients_are_served_during_a_pipeline_that_only_parses() {
 }
 
 #[test]
+fn deferred_attempts_serve_each_blocked_client_once_and_in_order() {
+    const CLIENTS: u64 = 12;
+    let (_shared, temp) = (shared(), tempfile::tempdir().unwrap());
+    let node = small_node(temp.path());
+    let (mut pusher, mut waiters) = (node.client(), Vec::new());
+    for n in 0..CLIENTS {
+        pusher.call(&["RPUSH", "ready", &format!("{n}{}", "x".repeat(2 * MB))]);
+        waiters
+            .push_mut(node.client())
+            .say("BLMOVE from to LEFT RIGHT 0");
+        until("it is blocked", || {
+            node.info_number("blocked_clients") == n + 1
+        });
+    }
+    let before = node.info_number("raft_applied_index");
+    pusher.asks("RENAME ready from", "OK");
+    for (n, waiter) in waiters.iter_mut().enumerate() {
+        assert!(
+            shown(&waiter.receive().unwrap()).starts_with(&format!("{n}x")),
+            "{n}"
+        );
+    }
+    pusher.asks("LLEN from; LLEN to", &format!("0; {CLIENTS}"));
+    assert!(node.info_number("raft_applied_index") >= before + CLIENTS / 2);
+}
+
+#[test]
 fn a_huge_indent_is_refused_before_it_takes_memory() {
     let (_shared, temp) = (shared(), tempfile::tempdir().unwrap());
     let node = small_node(temp.path());

@@ -13,15 +13,15 @@ use super::stream;
 use crate::command::args::{count, owned, timeout_seconds};
 use crate::command::data::wait_queue::{Interest, Queue};
 use crate::command::replicated::once;
-use crate::command::{Call, Failure, REPLY_BYTES_MAX, Spec, run_read, unwrapped};
+use crate::command::{Call, Failure, Spec, run_read, unwrapped};
 use crate::keyspace::collection::Tree;
 use crate::keyspace::types::stream::Stream;
 use crate::keyspace::{self, Db, Kind, View};
 use crate::level::Redis;
 use crate::resp::{Reply, refusal};
 
-/// An XREAD whose first reply is longer than this executes as an ordinary read.
-const FIRST_REPLY_BYTES_MAX: usize = 256 << 10;
+/// An XREAD whose reply is longer than this executes as an ordinary read.
+const BUILT_REPLY_BYTES_MAX: usize = 256 << 10;
 
 /// A request that may wait.
 pub struct Blocking {
@@ -57,7 +57,7 @@ pub(crate) enum Form {
 pub enum Step {
     Wait,
     Reply(Reply),
-    /// Propose this request. If it is a read, which only a first step gives, execute it.
+    /// Propose this request. If it is a read, execute it.
     Attempt(Vec<Bytes>),
 }
 
@@ -192,6 +192,11 @@ impl Blocking {
         !self.once.is_empty()
     }
 
+    /// Whether its attempts are executed as reads.
+    pub fn is_read(&self) -> bool {
+        self.form == Form::Read && !self.is_once()
+    }
+
     /// The step for a request that has just arrived. Fixes the meaning of XREAD's `$`.
     pub fn first_step(&mut self, view: &View<'_>) -> Result<Step, Failure> {
         // From an attempt, a stored timeout would look like an empty key.
@@ -203,7 +208,7 @@ impl Blocking {
             // The reply may be stored already, and the token must be renewed.
             _ if self.is_once() => true,
             Form::Read => {
-                match self.read(&args, view, FIRST_REPLY_BYTES_MAX)? {
+                match self.read(&args, view, BUILT_REPLY_BYTES_MAX)? {
                     Step::Wait => {
                         self.args = stream::resolve_ids(&args, view)?;
                         false
@@ -251,8 +256,9 @@ impl Blocking {
             }
             let args = self.narrowed(at);
             if self.form == Form::Read {
-                match self.read(&slices(&args), view, REPLY_BYTES_MAX)? {
+                match self.read(&slices(&args), view, BUILT_REPLY_BYTES_MAX)? {
                     Step::Wait => continue,
+                    Step::Reply(reply) if reply.is_error() => return Ok(self.attempt(&args)),
                     step => return Ok(step),
                 }
             }

@@ -153,6 +153,7 @@ fn plan(blocked: &BlockedClients, reading: &Reading, heads: Heads) -> (Vec<Decis
             match step.map(|step| step.unwrap_or_else(|failure| blocked.failed_step(failure))) {
                 Some(Step::Wait) => continue,
                 Some(Step::Reply(reply)) => Err(reply.into()),
+                Some(Step::Attempt(args)) if waiter.command.is_read() => Err(Served::Read(args)),
                 Some(Step::Attempt(args)) => Ok(waiter.batch(&args)),
                 None => Err(Served::Misplaced),
             };

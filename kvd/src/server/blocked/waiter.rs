@@ -1,5 +1,6 @@
 //! One blocked client, shared by its connection and the dispatcher.
 
+use bytes::Bytes;
 use derive_new::new;
 use kvd_core::command::data::blocking::{Blocking, came_too_late};
 use kvd_core::command::data::wait_queue::Queue;
@@ -34,6 +35,8 @@ pub(crate) enum Served {
     Reply(Reply, Option<u64>),
     /// See [`BatchError::Misplaced`].
     Misplaced,
+    /// An XREAD has a long reply, so this request executes as an ordinary read.
+    Read(Vec<Bytes>),
 }
 
 impl Served {
@@ -144,7 +147,7 @@ impl Waiter {
         let served = Served::from(proposed);
         let (lost, failed) = match &served {
             Served::Reply(reply, _) => (is_busy || came_too_late(reply), reply.is_error()),
-            Served::Misplaced => (true, false),
+            Served::Misplaced | Served::Read(_) => (true, false),
         };
         self.state.send_modify(|state| {
             if matches!(state, State::Attempting) {

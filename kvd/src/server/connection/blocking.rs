@@ -24,27 +24,14 @@ use crate::server::clients::unblocked_error;
 use crate::server::host::internal;
 use crate::server::proposed::BatchError;
 use crate::server::reads::ReadAttempts;
-use crate::server::replies::HeldReply;
-use crate::server::request::Request;
+use crate::server::replies::{HeldReply, OWN_BYTES};
+use crate::server::request::{Args, Request};
 use crate::server::session::Session;
 use crate::server::shared::Shared;
 
 /// The time that a half-closed client gets to reach its first attempt. It is
 /// short, because a client that gave up during a failover looks the same and must take nothing.
 pub(super) const ARRIVAL_GRACE: Duration = Duration::from_millis(100);
-
-/// How a blocking command goes on.
-enum Outcome {
-    Served(Served),
-    /// An XREAD has a long reply at once, so it executes as an ordinary read.
-    Read,
-}
-
-impl From<Reply> for Outcome {
-    fn from(reply: Reply) -> Self {
-        Outcome::Served(reply.into())
-    }
-}
 
 impl Connection {
     pub(super) async fn execute_blocking(
@@ -73,15 +60,19 @@ impl Connection {
                 return Ok(());
             };
             match outcome {
-                Outcome::Served(Served::Misplaced) => {}
-                Outcome::Served(Served::Reply(reply, index)) => {
+                Served::Misplaced => {}
+                Served::Reply(reply, index) => {
                     self.session.record_write(index);
                     break request.shaped(reply, self.session.protocol).into();
                 }
-                Outcome::Read => {
+                Served::Read(args) => {
+                    let args = Args::copied(&args.iter().map(|arg| &arg[..]).collect::<Vec<_>>());
                     let read = self.shared.reader.read_some(
                         &mut self.session,
-                        vec![request.clone()],
+                        vec![Request {
+                            args,
+                            ..request.clone()
+                        }],
                         true,
                     );
                     match Box::pin(read).await.1.map(|mut held| held.remove(0)) {
@@ -104,7 +95,12 @@ impl Connection {
             |_| reply.is_error(),
             started,
         );
-        self.send_held(reply).await
+        match reply {
+            HeldReply::Built(reply, None) if reply.bytes() > OWN_BYTES => {
+                self.send_large(vec![reply], &[None]).await.map(drop)
+            }
+            held => self.send_held(held).await,
+        }
     }
 
     /// `Err` sends the client to another shard, or to the leader.
@@ -126,13 +122,13 @@ impl Connection {
         command: Blocking,
         arrived: Instant,
         started: &mut Instant,
-    ) -> Option<Outcome> {
+    ) -> Option<Served> {
         let shared = self.shared.clone();
         let ticket = Ticket::take(&shared.blocked, command.awaited_keys(self.session.db));
         let first = first_step(&mut self.session, &shared, request, command);
         let (command, step) = match self.socket.unless_gone(first, ARRIVAL_GRACE).await? {
             Ok(first) => first,
-            Err(error) => return Some(Outcome::Served(error.into())),
+            Err(error) => return Some(error.into()),
         };
         self.session.refresh_login();
         if let Err(denied) = self.shared.logins.recheck(&self.session, request) {
@@ -149,14 +145,14 @@ impl Connection {
         match step {
             Step::Wait => {}
             Step::Reply(reply) => return Some(reply.into()),
-            Step::Attempt(_) if request.spec.is_read() => return Some(Outcome::Read),
+            Step::Attempt(args) if request.spec.is_read() => return Some(Served::Read(args)),
             Step::Attempt(args) => {
                 self.socket
                     .unless_gone(ticket.yield_to_older(&waiter), ARRIVAL_GRACE)
                     .await?;
                 let served = self.attempt(waiter.batch(&args)).await?;
                 if !matches!(served, Served::Reply(Reply::Null | Reply::NullArray, _)) {
-                    return Some(Outcome::Served(served));
+                    return Some(served);
                 }
             }
         }
@@ -173,9 +169,9 @@ impl Connection {
             self.wait_with_grace(shared.clients.pause.over(true), Duration::ZERO)
                 .await?;
             let batch = waiter.batch(&request.args.slices());
-            return self.attempt(batch).await.map(Outcome::Served);
+            return self.attempt(batch).await;
         }
-        Some(Outcome::Served(served))
+        Some(served)
     }
 
     async fn attempt(&mut self, batch: Group) -> Option<Served> {
