@@ -67,7 +67,13 @@ impl Proposer {
         if self.core.disk.unspooled.load(Relaxed) > 0 {
             return 0;
         }
-        self.heavy.allowance()
+        self.heavy.allowance(|| {
+            let table = self.core.machine.store().counters();
+            let room = table
+                .unflushed_bytes_max
+                .saturating_sub(table.unflushed.bytes);
+            table.unflushed.bytes >= table.flush_bytes && (room as u64) < 2 * ENTRY_WORK
+        })
     }
 
     /// Whether all queued batches have to wait for the last heavy entry.

@@ -61,7 +61,10 @@ struct Busy {
 impl Throttle {
     /// Records the start of a flush.
     pub(super) fn flush_started(&self, now: Instant) {
-        self.0.locked().busy = Some(Busy {
+        let mut state = self.0.locked();
+        // The entry that made the flush due must not be paid for by the next ones.
+        state.asked = None;
+        state.busy = Some(Busy {
             from: now,
             stored: 0,
             storing: 0,
