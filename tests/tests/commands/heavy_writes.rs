@@ -9,7 +9,7 @@ use kvd_tests::{
     shared, transfer_leadership, until, words,
 };
 
-use super::limits::peak_memory_mib;
+use super::limits::{memory_mib, peak_memory_mib};
 use crate::dialogue::{Dialogue as _, shown};
 use crate::operations::archive::{archived, archiving, restored};
 
@@ -26,7 +26,8 @@ pub(super) fn small_node(root: &Path) -> Node {
 
 #[track_caller]
 pub(super) fn assert_fits(node: &Node, what: &str) {
-    let peak = peak_memory_mib(node);
+    // A container drops the pages of the executable, which are many in a debug build.
+    let peak = peak_memory_mib(node) - memory_mib(node, "RssFile:");
     println!("{what}: peak memory {peak} MiB");
     assert!(peak < CONTAINER_MIB, "{what}: {peak} MiB");
 }
