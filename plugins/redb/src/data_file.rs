@@ -77,7 +77,11 @@ impl StorageBackend for DataFile {
     }
 
     fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
-        self.inner.read(offset, out).inspect_err(note_failure)
+        let read = self
+            .pacer
+            .reads
+            .measure(out.len(), || self.inner.read(offset, out));
+        read.inspect_err(note_failure)
     }
 
     fn set_len(&self, len: u64) -> io::Result<()> {

@@ -11,6 +11,7 @@ mod pacer;
 mod store;
 #[cfg(test)]
 mod tests;
+mod warm;
 mod write_behind;
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard};

@@ -11,13 +11,18 @@ use std::time::{Duration, Instant};
 
 use kvd_plugin_api::write_out_pieces;
 
+use crate::warm::ReadTime;
+
 /// The assumed minimum write time of a sync: the next may write more than the last, and the first
 /// has no history.
 const WRITING_MIN: Duration = Duration::from_secs(1);
 
-/// Tracks the engine's idle time and writeback time.
+/// Tracks the engine's idle time, and the time of its writeback and reads.
 #[derive(Debug)]
-pub(crate) struct Pacer(Mutex<State>);
+pub(crate) struct Pacer {
+    state: Mutex<State>,
+    pub(crate) reads: ReadTime,
+}
 
 #[derive(Debug)]
 struct State {
@@ -48,21 +53,24 @@ impl Spent {
 }
 
 #[expect(clippy::disallowed_methods, reason = "measures real disk time")]
-fn now() -> Instant {
+pub(crate) fn now() -> Instant {
     Instant::now()
 }
 
 impl Pacer {
     pub(crate) fn new() -> Self {
-        Pacer(Mutex::new(State {
-            idle_from: now(),
-            spent: Spent::default(),
-            pause: 0.0,
-        }))
+        Pacer {
+            state: Mutex::new(State {
+                idle_from: now(),
+                spent: Spent::default(),
+                pause: 0.0,
+            }),
+            reads: ReadTime::default(),
+        }
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Runs `work`, counting the time since the previous work as idle.

@@ -13,6 +13,7 @@ use redb::{
 use crate::data_file::DataFile;
 use crate::error::from_redb;
 use crate::pacer::Pacer;
+use crate::warm::warm;
 use crate::write_behind::Backlog;
 
 const DATA: TableDefinition<'static, &[u8], &[u8]> = TableDefinition::new("data");
@@ -156,6 +157,10 @@ impl Store {
             let mut left = batch;
             loop {
                 let (piece, rest) = left.split_at(self.fitting(left));
+                if self.pacer.reads.is_slow() {
+                    let txn = self.db.begin_read().map_err(from_redb)?;
+                    warm(&txn.open_table(DATA).map_err(from_redb)?, piece);
+                }
                 self.commit(piece, rest.is_empty().then_some(mark))?;
                 if rest.is_empty() {
                     return Ok(());
