@@ -12,7 +12,7 @@ use kvd_plugin_api::{
     View,
 };
 use lsm_tree::config::{
-    BloomConstructionPolicy, CompressionPolicy, FilterPolicy, FilterPolicyEntry,
+    BloomConstructionPolicy, CompressionPolicy, FilterPolicy, FilterPolicyEntry, PartitioningPolicy,
 };
 use lsm_tree::{
     AbstractTree, AnyTree, Cache, CompressionType, Config, DescriptorTable, Guard, SeqNo,
@@ -102,6 +102,10 @@ impl Store {
                 bloom(BloomConstructionPolicy::FalsePositiveRate(0.0001)),
                 bloom(BloomConstructionPolicy::BitsPerKey(10.0)),
             ]))
+            // A whole filter or index takes megabytes. A small cache would drop it, and each lookup
+            // would read it again. Those of level 0 stay in memory.
+            .filter_block_partitioning_policy(PartitioningPolicy::new([false, true]))
+            .index_block_partitioning_policy(PartitioningPolicy::new([false, true]))
             .open()
             .map_err(from_lsm)?;
         // The last process may have died before syncing the rename of `current`.
