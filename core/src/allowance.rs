@@ -1,4 +1,5 @@
-//! Stops a client's read when it needs more memory than it has been granted.
+//! Stops a client's read when it needs more memory than it has been granted, or would wait for the
+//! engine on a thread that must not.
 //!
 //! The allocator says what the read's thread holds, so no command needs an estimate. That is checked at
 //! each access to the store. Code that allocates much between two accesses calls [`reserve`].
@@ -64,6 +65,7 @@ fn thread_bytes() -> i64 {
 enum Phase {
     Off,
     Running,
+    FromTable,
     Stopped,
 }
 
@@ -106,6 +108,24 @@ pub fn within<T>(
         .ok_or(Stopped)
 }
 
+/// Runs a read that is stopped at its first miss in the table.
+pub fn from_table<T>(read: impl FnOnce() -> T) -> Result<T, Stopped> {
+    let _ending = Ending;
+    PHASE.set(Phase::FromTable);
+    let result = read();
+    (PHASE.get() == Phase::FromTable)
+        .then_some(result)
+        .ok_or(Stopped)
+}
+
+/// Fails if the read has been stopped, or may not go to the engine and `is_miss`.
+pub(crate) fn may_miss(is_miss: impl FnOnce() -> bool) -> Result<(), Stopped> {
+    if PHASE.get() == Phase::FromTable && is_miss() {
+        PHASE.set(Phase::Stopped);
+    }
+    (PHASE.get() != Phase::Stopped).then_some(()).ok_or(Stopped)
+}
+
 #[inline]
 pub(crate) fn is_on() -> bool {
     PHASE.get() != Phase::Off
@@ -115,7 +135,7 @@ pub(crate) fn is_on() -> bool {
 #[inline]
 pub fn reserve(bytes: usize) -> Result<(), Stopped> {
     match PHASE.get() {
-        Phase::Off => Ok(()),
+        Phase::Off | Phase::FromTable => Ok(()),
         Phase::Running => ask(bytes),
         Phase::Stopped => Err(Stopped),
     }

@@ -62,6 +62,7 @@ impl ResultSize {
         const ELEMENT_BYTES: u64 = 32;
         let bytes = self.bytes + self.elements * ELEMENT_BYTES;
         Work::Written.count(bytes as usize);
+        allowance::reserve(bytes as usize)?;
         if txn.count_derived(bytes) > ENTRY_RESULT_BYTES_MAX {
             return refusal(format!(
                 "ERR results stored by one batch of writes exceed {ENTRY_RESULT_BYTES_MAX} bytes; send fewer at a time"

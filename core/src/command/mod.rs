@@ -31,6 +31,7 @@ pub mod slots;
 pub mod table;
 #[cfg(test)]
 pub(crate) mod test_client;
+pub mod trial;
 mod weight;
 
 pub use table::{TABLE, all, find};

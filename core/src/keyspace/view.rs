@@ -301,6 +301,14 @@ impl<'a> View<'a> {
         self.peek(key, &mut |header, _| header.meta.kind)
     }
 
+    /// Whether the value of `key` has pages beside its record.
+    pub(crate) fn has_pages(&self, key: &[u8]) -> Result<bool, Failure> {
+        Ok(self
+            .peek(key, &mut |header, _| header.layout.pages)?
+            .flatten()
+            .is_some())
+    }
+
     /// Whether `key` exists.
     ///
     /// # Errors

@@ -5,6 +5,7 @@
 //! database  SELECT_DB number | RESIZE_DB keys expiring | ([EXPIRES_MS u64] | type | key | value)...
 //! ```
 
+use std::cell::Cell;
 use std::io::{BufWriter, Write};
 use std::{fmt, io};
 
@@ -26,8 +27,9 @@ pub(super) const EXPIRES_MS: u8 = 252;
 pub(super) const SELECT_DB: u8 = 254;
 pub(super) const END: u8 = 255;
 
-/// The records per step of a scan. The names of their collections are held in memory.
-const SCAN_STEP: usize = 256;
+/// A step of a scan ends when the names of its collections take this much memory. A long step lets the
+/// store overlap its reads.
+const STEP_NAME_BYTES: usize = 16 << 10;
 
 const BUFFER_BYTES: usize = 256 << 10;
 
@@ -266,11 +268,16 @@ fn for_each_key(
     let mut cursor = 0;
     loop {
         let (mut deferred, mut result) = (Vec::new(), Ok(()));
-        cursor = view.scan_with_strings(cursor, SCAN_STEP, |key, meta, string| {
+        let name_bytes = Cell::new(0);
+        let has_failed = Cell::new(false);
+        let is_enough = |_| has_failed.get() || name_bytes.get() >= STEP_NAME_BYTES;
+        cursor = view.scan_with_strings(cursor, is_enough, |key, meta, string| {
             if string.is_none() {
+                name_bytes.update(|bytes| bytes + key.len() + size_of::<Vec<u8>>());
                 deferred.push((key.to_vec(), meta.expires_at_ms));
             } else if result.is_ok() {
                 result = visit(key, meta.expires_at_ms, string);
+                has_failed.set(result.is_err());
             }
         })?;
         result?;

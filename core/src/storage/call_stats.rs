@@ -7,6 +7,7 @@ use std::cell::Cell;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;
 
+use super::ReadWaits;
 use super::running_calls::{RunningCall, RunningCalls};
 
 /// Each thread times the first of every this many reads of one kind.
@@ -79,6 +80,7 @@ pub struct Costs {
     times: [Times; Call::ALL.len()],
     changes: AtomicU64,
     running: RunningCalls,
+    waits: ReadWaits,
 }
 
 /// One shard of call counters, with a counter per kind.
@@ -113,6 +115,7 @@ impl Costs {
             times: Default::default(),
             changes: AtomicU64::new(0),
             running: RunningCalls::new(),
+            waits: ReadWaits::new(stopwatch),
         }
     }
 
@@ -126,6 +129,31 @@ impl Costs {
     #[doc(hidden)]
     pub fn running(&self) -> Vec<(Call, u64)> {
         self.running.list().collect()
+    }
+
+    #[doc(hidden)]
+    pub fn read_waits(&self) -> &ReadWaits {
+        &self.waits
+    }
+
+    /// Makes a point read, and times it up to its callback.
+    #[inline]
+    pub(super) fn get<E>(
+        &self,
+        out: &mut dyn FnMut(&[u8]),
+        get: impl FnOnce(&mut dyn FnMut(&[u8])) -> Result<bool, E>,
+    ) -> Result<bool, E> {
+        let began_ns = self.waits.now_ns();
+        let found = self.track(Call::Get, |call| {
+            get(&mut |value| {
+                self.waits.note(began_ns, value.len());
+                call.outside(|| out(value));
+            })
+        })?;
+        if !found {
+            self.waits.note(began_ns, 0);
+        }
+        Ok(found)
     }
 
     /// As [`Self::count`], for a call with callbacks.

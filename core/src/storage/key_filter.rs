@@ -8,8 +8,9 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicU64, AtomicUsize};
 
+use super::overlap::Overlapped;
 use super::table::Table;
-use super::{Engine, Flow, Result, starting_at};
+use super::{Engine, Flow, Read as _, Result, starting_at};
 
 /// A full filter has a false-positive rate of about 4%.
 const KEYS_PER_WORD: usize = 8;
@@ -183,7 +184,7 @@ impl Scan {
     /// Adds about `bytes` of entries, or stops at a full filter. Returns whether none is left.
     fn step(&mut self, engine: &dyn Engine, table: &Table, bytes: i64) -> Result<bool> {
         let (from, end, mut ended) = (std::mem::take(&mut self.from), self.bytes + bytes, true);
-        engine.scan(starting_at(&from), &mut |key, value| {
+        Overlapped(engine).scan(starting_at(&from), &mut |key, value| {
             if self.bytes >= end || self.filter.is_full() {
                 (self.from, ended) = (key.to_vec(), false);
                 return Flow::Stop;

@@ -20,6 +20,7 @@ type Map = BTreeMap<Bytes, Bytes>;
 pub struct MemoryEngine {
     caps: Caps,
     delta_changes_min: Option<usize>,
+    is_slow: bool,
     state: Mutex<State>,
 }
 
@@ -49,6 +50,7 @@ impl MemoryEngine {
         MemoryEngine {
             caps,
             delta_changes_min: None,
+            is_slow: false,
             state: Mutex::new(State {
                 map: Arc::default(),
                 mark: Mark::default(),
@@ -63,6 +65,14 @@ impl MemoryEngine {
     #[must_use]
     pub fn with_deltas(mut self, changes_min: usize) -> Self {
         self.delta_changes_min = Some(changes_min);
+        self
+    }
+
+    /// Claims that its reads wait for a disk, so that the node fetches ahead.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_slow_reads(mut self) -> Self {
+        self.is_slow = true;
         self
     }
 
@@ -132,6 +142,10 @@ impl Engine for MemoryEngine {
 
     fn version(&self) -> &str {
         env!("CARGO_PKG_VERSION")
+    }
+
+    fn is_slow(&self) -> bool {
+        self.is_slow
     }
 
     fn caps(&self) -> Caps {

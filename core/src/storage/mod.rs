@@ -14,7 +14,9 @@ mod key_filter;
 mod memory;
 mod memtable;
 mod memtable_points;
+mod overlap;
 mod plugin;
+mod read_waits;
 mod running_calls;
 mod runs;
 mod scans;
@@ -34,11 +36,13 @@ pub use kvd_plugin_api::{Caps, Error, ErrorKind, Feed, Flow, Limits, Mark, Op, R
 pub use memory::MemoryEngine;
 pub use memtable::Memtable;
 pub(crate) use memtable_points::Undo;
+pub use overlap::{ScanThreads, overlap_scans_with};
 pub use plugin::{Calls, Origin, PluginEngine};
+pub use read_waits::ReadWaits;
 pub(crate) use scans::{between, continue_if, scan_map, starting_at};
 pub use stack::Stack;
-pub use store::{Amount, Budget, Counters, Latest, ReadView, Store};
-pub use table::{CacheCounts, SharedValue};
+pub use store::{Amount, Budget, Counters, FetchingRead, Latest, ReadView, Store};
+pub use table::{CacheCounts, Fetched, SharedValue};
 
 /// An engine key that usually needs no allocation.
 pub(crate) type ShortKey = smallvec::SmallVec<[u8; 64]>;
@@ -195,6 +199,13 @@ pub trait Engine: Read + Send + Sync {
     /// The accumulated cost of its calls, if measured.
     fn costs(&self) -> Option<&Costs> {
         None
+    }
+
+    /// Whether its reads wait for a disk at present.
+    #[doc(hidden)]
+    fn is_slow(&self) -> bool {
+        self.costs()
+            .is_some_and(|costs| costs.read_waits().is_slow())
     }
 }
 

@@ -99,10 +99,7 @@ impl Calls {
 
 impl Read for PluginEngine {
     fn get(&self, key: &[u8], out: &mut dyn FnMut(&[u8])) -> Result<bool> {
-        self.costs.track(Call::Get, |call| {
-            self.engine
-                .get(key, &mut |value| call.outside(|| out(value)))
-        })
+        self.costs.get(out, |out| self.engine.get(key, out))
     }
 
     fn scan(&self, range: Range<'_>, out: &mut dyn FnMut(&[u8], &[u8]) -> Flow) -> Result<()> {
@@ -229,9 +226,7 @@ struct PluginView {
 
 impl Read for PluginView {
     fn get(&self, key: &[u8], out: &mut dyn FnMut(&[u8])) -> Result<bool> {
-        self.costs.track(Call::Get, |call| {
-            self.view.get(key, &mut |value| call.outside(|| out(value)))
-        })
+        self.costs.get(out, |out| self.view.get(key, out))
     }
 
     fn scan(&self, range: Range<'_>, out: &mut dyn FnMut(&[u8], &[u8]) -> Flow) -> Result<()> {

@@ -35,6 +35,15 @@ impl Snapshot {
         filter.is_some_and(|filter| filter.excludes(hash))
     }
 
+    /// Whether a read of `key` needs no engine.
+    pub(super) fn knows(&self, key: &[u8]) -> bool {
+        let hash = self.table.hash(key);
+        self.table
+            .peek(hash, key, self.sequence(), |_| ())
+            .is_some()
+            || self.excludes(hash)
+    }
+
     /// `None` leaves the answer to the engine.
     fn version(&self, key: &[u8]) -> Option<Version> {
         let hash = self.table.hash(key);
@@ -55,7 +64,7 @@ impl Snapshot {
         }
     }
 
-    /// Visits the versions of the keys in `runs`, in key order, with their hashes.
+    /// Visits the written versions of the keys in `runs`, in key order, with their hashes.
     pub(super) fn for_each_version(&self, runs: &[Arc<Run>], mut out: impl FnMut(u64, Version)) {
         let (table, mut window) = (&self.table, Vec::with_capacity(PREFETCH_KEYS));
         let mut keys = Keys::all(runs).map(|key| (table.hash(key), key)).peekable();
@@ -63,7 +72,9 @@ impl Snapshot {
             window.extend(keys.by_ref().take(PREFETCH_KEYS));
             table.prefetch(window.iter().map(|(hash, _)| *hash as u32));
             for (hash, key) in window.drain(..) {
-                if let Some(version) = table.peek(hash, key, self.sequence(), Version::clone) {
+                if let Some(version) = table.peek(hash, key, self.sequence(), Version::clone)
+                    && version.is_written()
+                {
                     out(hash, version);
                 }
             }

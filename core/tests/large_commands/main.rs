@@ -12,11 +12,11 @@ use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
 use kvd_core::allowance::{self, Allowance, Heap};
-use kvd_core::command::{self, Call, Spec};
-use kvd_core::keyspace::{Limits, Txn, View};
+use kvd_core::command::{self, Call, Spec, trial};
+use kvd_core::keyspace::{Databases, Db, Limits, Txn, View};
 use kvd_core::level::FEATURE_LEVEL;
 use kvd_core::resp::Reply;
-use kvd_core::storage::{self, Flow, Mark, MemoryEngine, Range, Read, Store};
+use kvd_core::storage::{self, FetchingRead, Flow, Mark, MemoryEngine, Range, Read, Store};
 use kvd_core::work::ENTRY_WORK;
 
 use self::heap::{ALLOCATED, HELD, PEAK};
@@ -38,6 +38,10 @@ const ENTRY_TRAFFIC_MAX: u64 = 24 * ENTRY_WORK;
 const FIXED_BYTES: u64 = 16 << 10;
 
 static STORE: LazyLock<Store> = LazyLock::new(|| {
+    allowance::measure_with(Heap {
+        thread_bytes: || HELD.get(),
+        purge: || {},
+    });
     let store = Store::new(Arc::new(MemoryEngine::new()));
     let base = store.latest();
     let mut txn = begin(&base, 1);
@@ -192,10 +196,6 @@ impl Allowance for UpTo {
 
 #[test]
 fn no_read_takes_much_more_memory_than_it_is_allowed() {
-    allowance::measure_with(Heap {
-        thread_bytes: || HELD.get(),
-        purge: || {},
-    });
     let (stored, mut faults) = (STORE.read().unwrap(), Vec::new());
     for line in section("commands").filter(|line| row(line).is_read()) {
         let request = table::request(line, SIZE, &[]);
@@ -227,4 +227,20 @@ fn no_read_takes_much_more_memory_than_it_is_allowed() {
         }
     }
     assert!(faults.is_empty(), "{faults:#?}");
+}
+
+#[test]
+fn no_trial_of_a_command_takes_much_memory() {
+    let stored = STORE.read().unwrap();
+    let databases = Databases::read(&stored).unwrap();
+    let copies = format!(r#"JSON.SET doc $.l[*] "{}""#, "x".repeat(20_000));
+    for line in section("commands").chain([&*copies.leak(), "BITOP AND out sparse sparse"]) {
+        let (request, read) = (table::request(line, SIZE, &[]), FetchingRead::new(&stored));
+        let (args, before) = (slices(&request), HELD.get());
+        PEAK.set(before);
+        if trial::can_try(row(line), &args) {
+            trial::run(&read, databases, (1, NOW_MS), Db::FIRST, row(line), &args);
+        }
+        assert!(PEAK.get() - before < 4 << 20, "{line:.80}");
+    }
 }

@@ -24,6 +24,7 @@ use crate::resp::{Reply, refusal};
 const BUILT_REPLY_BYTES_MAX: usize = 256 << 10;
 
 /// A request that may wait.
+#[derive(Clone)]
 pub struct Blocking {
     spec: &'static Spec,
     form: Form,

@@ -4,7 +4,7 @@ use std::ops::ControlFlow;
 
 use super::View;
 use crate::keyspace::lookahead::RowPosition;
-use crate::keyspace::{DueKey, Failure, encoding, record};
+use crate::keyspace::{Db, DueKey, Failure, encoding, record};
 use crate::storage::{Flow, between, continue_if};
 
 /// The most keys, and bytes of their values, that are read to estimate the average TTL.
@@ -133,6 +133,39 @@ impl<'a> View<'a> {
     #[doc(hidden)]
     pub fn next_row_ms(&self, from_ms: u64) -> Result<Option<u64>, Failure> {
         self.first_row_ms(RowPosition::first_at(from_ms), None)
+    }
+
+    /// Some keys whose records an entry at `to_ms` reads for their expiry: up to `count` that are due,
+    /// and as many for the lookahead. None is due before `from_ms`.
+    #[doc(hidden)]
+    pub fn expiring_keys(
+        &self,
+        from_ms: u64,
+        to_ms: u64,
+        count: usize,
+    ) -> Result<Vec<(Db, Vec<u8>)>, Failure> {
+        let databases = self.databases()?;
+        let visited = databases
+            .lookahead
+            .map(|it| (it.next, databases.horizon_ms(to_ms).min(it.end_ms)));
+        let mut keys = Vec::new();
+        for (from, end_ms) in visited
+            .into_iter()
+            .chain([(RowPosition::first_at(from_ms), to_ms.saturating_add(1))])
+        {
+            let enough = keys.len() + count;
+            for view in self.expiring_databases()? {
+                view.rows(
+                    from,
+                    Some(RowPosition::first_at(end_ms)),
+                    &mut |_, _, key| {
+                        keys.push((view.db, key.to_vec()));
+                        continue_if(keys.len() < enough)
+                    },
+                )?;
+            }
+        }
+        Ok(keys)
     }
 
     /// The replicated time from which an entry would visit a row that may be early.

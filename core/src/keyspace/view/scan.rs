@@ -21,14 +21,19 @@ impl View<'_> {
         count: usize,
         mut out: impl FnMut(&[u8], &RecordMeta),
     ) -> Result<u64, Failure> {
-        self.scan_with_strings(cursor, count, |key, meta, _| out(key, meta))
+        self.scan_with_strings(
+            cursor,
+            |records| records >= count.max(1),
+            |key, meta, _| out(key, meta),
+        )
     }
 
-    /// As [`Self::scan`], with the value of each string that is stored flat.
+    /// As [`Self::scan`], with the value of each string that is stored flat. `is_enough` gets
+    /// the number of records so far.
     pub(crate) fn scan_with_strings(
         &self,
         cursor: u64,
-        count: usize,
+        is_enough: impl Fn(usize) -> bool,
         mut out: impl FnMut(&[u8], &RecordMeta, Option<&[u8]>),
     ) -> Result<u64, Failure> {
         let Some(from) = Place::of_cursor(cursor) else {
@@ -39,7 +44,7 @@ impl View<'_> {
         let mut last = None;
         self.records(from, None, &mut |place, key, header, payload, live| {
             let at = place.cursor();
-            if looked_at >= count.max(1) && last != Some(at) {
+            if is_enough(looked_at) && last != Some(at) {
                 next = at;
                 return Flow::Stop;
             }

@@ -254,6 +254,10 @@ impl Engine for DeltaEngine {
         self.engine.origin()
     }
 
+    fn is_slow(&self) -> bool {
+        self.engine.is_slow()
+    }
+
     fn costs(&self) -> Option<&Costs> {
         self.engine.costs()
     }

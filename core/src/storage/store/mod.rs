@@ -5,6 +5,7 @@
 //! may be the same.
 
 mod apply;
+mod fetch;
 mod flush;
 mod pins;
 mod read;
@@ -14,6 +15,7 @@ use std::collections::BTreeMap;
 use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard};
 
+pub use self::fetch::FetchingRead;
 use self::pins::Readers;
 pub use self::read::{Latest, ReadView};
 use self::writer::Writer;

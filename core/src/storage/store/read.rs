@@ -1,13 +1,15 @@
 //! The read path: consistent views over the table and the engine.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::{Arc, MutexGuard};
 
 use super::pins::{Kind, Pin};
-use super::{Shared, Store};
+use super::{Shared, State, Store};
 use crate::allowance::{self, Stopped};
 use crate::storage::before_images::SHORT_GETS;
+use crate::storage::overlap::Overlapped;
 use crate::storage::snapshot::Snapshot;
+use crate::storage::table::{Fetched, Table};
 use crate::storage::{
     Engine, EngineView, Error, ErrorKind, Flow, Mark, Range, Read, Result, SharedValue, ShortKey,
 };
@@ -57,11 +59,26 @@ impl Store {
         self.read()
     }
 
+    /// As [`Self::read_at_length`], but it fails during a replacement, which may be waiting for
+    /// another view of the caller.
+    #[doc(hidden)]
+    pub fn try_read(&self) -> Result<ReadView> {
+        if !self.views_block_stores() {
+            return self.read();
+        }
+        let state = Some(self.shared.lock()).filter(|state| !state.replacing);
+        self.pin(state.ok_or(Stopped)?, Kind::Optional)
+    }
+
     fn read_pinned(&self, kind: Kind) -> Result<ReadView> {
         let mut state = self.shared.lock();
         while state.replacing {
             state = self.shared.wait(state);
         }
+        self.pin(state, kind)
+    }
+
+    fn pin(&self, mut state: MutexGuard<'_, State>, kind: Kind) -> Result<ReadView> {
         let snapshot = self.marked(&state)?;
         let number = snapshot.sequence();
         let readers = state.readers.entry(number).or_default();
@@ -115,6 +132,7 @@ impl Shared {
         snapshot: &Snapshot,
         engine: &dyn Read,
         key: &[u8],
+        mut fetched: Option<&mut Fetched>,
         out: &mut dyn FnMut(&[u8]),
     ) -> Result<bool> {
         let (table, hash) = (&snapshot.table, snapshot.table.hash(key));
@@ -124,11 +142,24 @@ impl Shared {
         if snapshot.excludes(hash) {
             return Ok(false);
         }
-        let mut is_full = false;
+        let (mut is_full, flushed) = (false, snapshot.lease.flushed);
+        let mut offer = |value: Option<&[u8]>| {
+            if fetched
+                .as_mut()
+                .is_some_and(|it| it.add(hash, key, value, flushed))
+            {
+                is_full = table.needs_trim();
+            } else if let Some(value) = value {
+                is_full = table.cache(hash, key, value, flushed);
+            }
+        };
         let found = self.get(engine, key, &mut |value| {
-            is_full = table.cache(hash, key, value, snapshot.lease.flushed);
+            offer(Some(value));
             out(value);
         })?;
+        if !found {
+            offer(None);
+        }
         if is_full && let Ok(mut writer) = self.writer.try_lock() {
             writer.trim(TRIM_EFFORT);
         }
@@ -153,7 +184,7 @@ impl Read for Latest<'_> {
 
     fn get(&self, key: &[u8], out: &mut dyn FnMut(&[u8])) -> Result<bool> {
         let Store { engine, shared, .. } = self.store;
-        shared.get_through(&self.snapshot, &**engine, key, out)
+        shared.get_through(&self.snapshot, &**engine, key, None, out)
     }
 
     fn scan(&self, range: Range<'_>, out: &mut dyn FnMut(&[u8], &[u8]) -> Flow) -> Result<()> {
@@ -198,7 +229,7 @@ impl ReadView {
 
 impl Read for ReadView {
     fn prefetch(&self, keys: &mut dyn Iterator<Item = ShortKey>) {
-        if let Source::View(snapshot, _) | Source::Pinned { snapshot, .. } = &self.source {
+        if let Some(snapshot) = self.snapshot() {
             snapshot.prefetch(keys);
         }
     }
@@ -214,23 +245,16 @@ impl Read for ReadView {
 
     fn get(&self, key: &[u8], out: &mut dyn FnMut(&[u8])) -> Result<bool> {
         if !allowance::is_on() {
-            return self.get_unmetered(key, out);
+            return self.get_unmetered(key, None, out);
         }
-        let mut allowed = Ok(());
-        let found = allowance::excluding(|| {
-            self.get_unmetered(key, &mut |value| {
-                // The engine may hold a copy, and the read may take another.
-                let show = || allowance::reserve(2 * value.len()).map(|()| out(value));
-                allowed = allowance::including(show);
-            })
-        })?;
-        Ok(allowed.map(|()| found)?)
+        self.get_metered(key, None, out)
     }
 
     fn scan(&self, range: Range<'_>, out: &mut dyn FnMut(&[u8], &[u8]) -> Flow) -> Result<()> {
         if !allowance::is_on() {
             return self.scan_unmetered(range, out);
         }
+        allowance::may_miss(|| true)?;
         allowance::excluding(|| {
             self.scan_unmetered(range, &mut |key, value| {
                 allowance::including(|| {
@@ -249,10 +273,46 @@ impl From<Stopped> for Error {
 }
 
 impl ReadView {
-    #[inline]
-    fn get_unmetered(&self, key: &[u8], out: &mut dyn FnMut(&[u8])) -> Result<bool> {
+    pub(super) fn table(&self) -> Option<&Arc<Table>> {
+        self.snapshot().map(|snapshot| &snapshot.table)
+    }
+
+    fn snapshot(&self) -> Option<&Snapshot> {
         match &self.source {
-            Source::View(snapshot, view) => self.shared.get_through(snapshot, &**view, key, out),
+            Source::View(snapshot, _) | Source::Pinned { snapshot, .. } => Some(snapshot),
+            Source::Newer(_) => None,
+        }
+    }
+
+    pub(super) fn get_metered(
+        &self,
+        key: &[u8],
+        fetched: Option<&mut Fetched>,
+        out: &mut dyn FnMut(&[u8]),
+    ) -> Result<bool> {
+        allowance::may_miss(|| !self.snapshot().is_some_and(|it| it.knows(key)))?;
+        let mut allowed = Ok(());
+        let found = allowance::excluding(|| {
+            self.get_unmetered(key, fetched, &mut |value| {
+                // The engine may hold a copy, and the read may take another.
+                let show = || allowance::reserve(2 * value.len()).map(|()| out(value));
+                allowed = allowance::including(show);
+            })
+        })?;
+        Ok(allowed.map(|()| found)?)
+    }
+
+    #[inline]
+    fn get_unmetered(
+        &self,
+        key: &[u8],
+        fetched: Option<&mut Fetched>,
+        out: &mut dyn FnMut(&[u8]),
+    ) -> Result<bool> {
+        match &self.source {
+            Source::View(snapshot, view) => self
+                .shared
+                .get_through(snapshot, &**view, key, fetched, out),
             Source::Newer(view) => view.get(key, out),
             Source::Pinned {
                 snapshot,
@@ -263,7 +323,7 @@ impl ReadView {
                     pin.become_long();
                 }
                 let step = pin.step(&**engine)?;
-                self.shared.get_through(snapshot, &step, key, out)
+                self.shared.get_through(snapshot, &step, key, fetched, out)
             }
         }
     }
@@ -274,8 +334,8 @@ impl ReadView {
         out: &mut dyn FnMut(&[u8], &[u8]) -> Flow,
     ) -> Result<()> {
         let (snapshot, engine, pin) = match &self.source {
-            Source::View(snapshot, view) => return snapshot.scan(&**view, range, out),
-            Source::Newer(view) => return view.scan(range, out),
+            Source::View(snapshot, view) => return snapshot.scan(&Overlapped(&**view), range, out),
+            Source::Newer(view) => return Overlapped(&**view).scan(range, out),
             Source::Pinned {
                 snapshot,
                 engine,

@@ -35,6 +35,10 @@ const SMALL_GENERATION_MAX: usize = 64 << 20;
 /// The key filter gets at most the cache's budget divided by this.
 const FILTER_PART: usize = 16;
 
+/// What is fetched ahead may pin the limit of the unflushed changes divided by this. The cache has
+/// at least twice that.
+const PINNED_PART: usize = 4;
+
 /// The size of the unflushed changes.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Amount {
@@ -294,6 +298,7 @@ impl Writer {
         let share = buckets as u128 * clean as u128 / (clean + unflushed).max(1) as u128;
         let cache = (self.budget.cache).saturating_sub(share as usize + self.filter_bytes);
         let bytes_max = cache.min(self.budget.total.saturating_sub(rest));
+        table.limit_pinned(self.budget.unflushed / PINNED_PART);
         let excess = table.trim(&mut self.retention, bytes_max, effort * BUCKETS_PER_VERSION);
         orphans || excess
     }

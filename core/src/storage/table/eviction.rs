@@ -17,6 +17,14 @@ const HEADROOM_PART: usize = 256;
 const HEADROOM_MAX: usize = 256 << 10;
 
 impl Table {
+    pub(in crate::storage) fn limit_pinned(&self, bytes_max: usize) {
+        self.pinned_bytes_max.store(bytes_max, Relaxed);
+    }
+
+    pub(in crate::storage) fn needs_trim(&self) -> bool {
+        self.clean_bytes() >= self.clean_bytes_max.load(Relaxed)
+    }
+
     /// Limits the clean versions to `bytes_max`, and visits about `buckets` at most to get there.
     /// Returns whether an excess is left.
     pub(in crate::storage) fn trim(
@@ -38,7 +46,7 @@ impl Table {
             }
             self.advance_hand(retention);
         }
-        self.clean_bytes() > bytes_max
+        self.clean_bytes() > bytes_max + self.pinned_bytes.load(Relaxed)
     }
 
     fn advance_hand(&self, retention: &mut Retention) {
@@ -52,7 +60,7 @@ impl Table {
             let Ok(mut entry) = shard.newest.get_bucket_entry(bucket) else {
                 continue;
             };
-            if !entry.get().is_dirty() && !entry.get_mut().take_used() {
+            if entry.get().is_evictable() && !entry.get_mut().take_used() {
                 let old = entry.remove().0;
                 freed += old.memory() as isize;
                 retention.offer(self, shard, old);

@@ -7,6 +7,7 @@
 //! Any thread may look up and cache. Everything else needs the [`Retention`], which has one owner.
 
 mod eviction;
+mod fetched;
 mod prefetch;
 mod retention;
 mod version;
@@ -20,6 +21,7 @@ use hashbrown::hash_table::Entry;
 
 use crate::lock::Locked as _;
 
+pub use self::fetched::Fetched;
 pub(super) use self::prefetch::PREFETCH_KEYS;
 pub(super) use self::retention::{Lease, Retention};
 pub use self::version::SharedValue;
@@ -57,6 +59,9 @@ pub(super) struct Table {
     clean_bytes: AtomicIsize,
     /// Reads cache nothing beyond this.
     clean_bytes_max: AtomicUsize,
+    /// The memory of all [`Fetched`] versions, and its limit.
+    pinned_bytes: AtomicUsize,
+    pinned_bytes_max: AtomicUsize,
     /// The last trim evicted something, or left no room.
     is_full: AtomicBool,
     /// The memory of the shards' buckets.
@@ -106,6 +111,8 @@ impl Table {
             flushed: flushed.into(),
             clean_bytes: 0.into(),
             clean_bytes_max: 0.into(),
+            pinned_bytes: 0.into(),
+            pinned_bytes_max: 0.into(),
             is_full: false.into(),
             bucket_bytes: 0.into(),
         }
@@ -367,11 +374,13 @@ impl Shard {
     fn find(&mut self, hash: u32, key: &[u8], sequence: u64) -> Option<&mut Version> {
         let is_visible =
             |version: &Version| version.sequence() <= sequence && version.has_key(hash, key);
-        if let Some(version) = self.newest.find_mut(spread(hash), is_visible) {
-            return Some(version);
+        let newest = self.newest.find_mut(spread(hash), is_visible);
+        // A key that came and went between two flushes is absent from the engine, but not for all readers.
+        if newest.as_ref().is_some_and(|it| !it.is_cached_absence()) {
+            return newest;
         }
         let is_it = |(version, until): &(Version, u64)| sequence < *until && is_visible(version);
         let retained = self.retained.find_mut(spread(hash), is_it);
-        retained.map(|(version, _)| version)
+        retained.map(|(version, _)| version).or(newest)
     }
 }

@@ -13,6 +13,7 @@ const WRITTEN: u64 = 2;
 const DIRTY: u64 = 4;
 const FRESH: u64 = 8;
 const USED: u64 = 16;
+const PINNED: u64 = 32;
 
 /// A key with its value or tombstone. Clones share the bytes.
 #[derive(Clone)]
@@ -82,6 +83,30 @@ impl Version {
         Self::new(hash, key, value, sequence << FLAG_BITS)
     }
 
+    /// The same, or the key's absence. It is not evicted before [`Self::unpin`].
+    pub(super) fn pinned(hash: u32, key: &[u8], value: Option<&[u8]>, sequence: u64) -> Self {
+        let flags = PINNED | if value.is_none() { TOMBSTONE } else { 0 };
+        Self::new(
+            hash,
+            key,
+            value.unwrap_or_default(),
+            sequence << FLAG_BITS | flags,
+        )
+    }
+
+    pub(super) fn unpin(&mut self) {
+        self.stamp &= !PINNED;
+    }
+
+    pub(super) fn is_evictable(&self) -> bool {
+        self.stamp & (DIRTY | PINNED) == 0
+    }
+
+    /// Whether it only says that the engine lacks its key.
+    pub(super) fn is_cached_absence(&self) -> bool {
+        self.stamp & (TOMBSTONE | WRITTEN) == TOMBSTONE
+    }
+
     pub(in crate::storage) fn key(&self) -> &[u8] {
         &self.bytes[..self.key_bytes as usize]
     }
@@ -129,7 +154,7 @@ impl Version {
         bytes.next_multiple_of((bytes.next_power_of_two() / 8).clamp(16, 4096))
     }
 
-    pub(super) fn is_written(&self) -> bool {
+    pub(in crate::storage) fn is_written(&self) -> bool {
         self.stamp & WRITTEN != 0
     }
 

@@ -3,6 +3,7 @@
 use std::fmt::Display;
 
 use super::excerpt::{Excerpt, Reach};
+use crate::allowance;
 use crate::command::args::{printable, syntax_error};
 use crate::command::reply::bounded_array::BoundedArray;
 use crate::command::{Answer, Call, Failure};
@@ -131,7 +132,8 @@ impl Copies {
 
     pub(super) fn add_one(&mut self) -> Result<(), Excess> {
         self.count += 1;
-        if self.count.saturating_mul(self.bytes) > TEXT_BYTES_MAX {
+        if self.count.saturating_mul(self.bytes) > TEXT_BYTES_MAX || allowance::reserve(0).is_err()
+        {
             return Err(Excess::Bytes);
         }
         if self.count.saturating_mul(self.values) > VALUES_MAX {

@@ -1,6 +1,6 @@
 //! Parses and replaces only the part of a document that a path leads into.
 //!
-//! The rest of the text is scanned and copied, which is about ten times as fast. Below [`WORK_LEVEL`]
+//! The rest of the text is scanned and copied, which is several times as fast. Below [`WORK_LEVEL`]
 //! the part is the whole document, since a path's steps count towards a limit.
 
 use std::ops::Range;

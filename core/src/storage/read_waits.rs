@@ -1,0 +1,117 @@
+//! Measures whether an engine's point reads wait for a disk.
+//!
+//! A read from the page cache is cheaper than a change of thread. Reads are therefore overlapped only
+//! while they are *slow*.
+
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicBool, AtomicU64};
+use std::time::Duration;
+
+use super::Stopwatch;
+
+/// A read that takes longer has waited. An engine without optimisation needs more for its own work.
+pub(super) const WAIT_NS_MIN: u64 = if cfg!(debug_assertions) {
+    250_000
+} else {
+    60_000
+};
+
+/// The averages follow about this many reads.
+const WINDOW: u64 = 64;
+
+/// One read counts at most this much, so that a preempted thread decides nothing.
+const SAMPLE_NS_MAX: u64 = 16 * WAIT_NS_MIN;
+
+/// The same for the length of a wait, so that a hang is soon forgotten.
+const WAIT_NS_MAX: u64 = 20_000_000;
+
+/// After this time without a wait, the table holds all that clients use.
+const QUIET_NS: u64 = 5_000_000_000;
+
+/// Updates may be lost to other threads, which only makes the averages slower.
+#[derive(Debug)]
+pub struct ReadWaits {
+    stopwatch: Stopwatch,
+    average_ns: AtomicU64,
+    is_slow: AtomicBool,
+    last_wait_at_ns: AtomicU64,
+    wait_ns: AtomicU64,
+    total_ns: AtomicU64,
+}
+
+impl ReadWaits {
+    pub(super) fn new(stopwatch: Stopwatch) -> Self {
+        ReadWaits {
+            stopwatch,
+            average_ns: 0.into(),
+            is_slow: false.into(),
+            last_wait_at_ns: 0.into(),
+            wait_ns: 0.into(),
+            total_ns: 0.into(),
+        }
+    }
+
+    pub(super) fn now_ns(&self) -> u64 {
+        (self.stopwatch)().as_nanos() as u64
+    }
+
+    /// Records a read that has just found a value of `bytes`. Copying one may take a nanosecond.
+    pub(super) fn note(&self, began_ns: u64, bytes: usize) {
+        let now_ns = self.now_ns();
+        let took_ns = now_ns.saturating_sub(began_ns + bytes as u64);
+        let average_ns = follow(&self.average_ns, took_ns.min(SAMPLE_NS_MAX));
+        let limit_ns = WAIT_NS_MIN / if self.is_slow.load(Relaxed) { 2 } else { 1 };
+        self.is_slow.store(average_ns > limit_ns, Relaxed);
+        if took_ns > WAIT_NS_MIN {
+            self.total_ns.fetch_add(took_ns, Relaxed);
+            self.last_wait_at_ns.store(now_ns, Relaxed);
+            if average_ns > limit_ns {
+                follow(&self.wait_ns, took_ns.min(WAIT_NS_MAX));
+            }
+        }
+    }
+
+    #[inline]
+    pub fn is_slow(&self) -> bool {
+        self.is_slow.load(Relaxed) && self.now_ns() < self.last_wait_at_ns.load(Relaxed) + QUIET_NS
+    }
+
+    /// The usual wait when reads were last slow; zero if they never were.
+    pub fn usual(&self) -> Duration {
+        Duration::from_nanos(self.wait_ns.load(Relaxed))
+    }
+
+    /// The sum of all waits.
+    pub fn total(&self) -> Duration {
+        Duration::from_nanos(self.total_ns.load(Relaxed))
+    }
+}
+
+fn follow(average: &AtomicU64, sample: u64) -> u64 {
+    let next = (average.load(Relaxed) * (WINDOW - 1) + sample) / WINDOW;
+    average.store(next, Relaxed);
+    next
+}
+
+#[cfg(test)]
+mod tests {
+    use std::cell::Cell;
+
+    use super::*;
+
+    #[test]
+    fn only_repeated_and_recent_waits_make_reads_slow() {
+        thread_local!(static NOW_NS: Cell<u64> = const { Cell::new(0) });
+        let waits = ReadWaits::new(|| Duration::from_nanos(NOW_NS.get()));
+        let is_slow_after = |reads, us: u64, bytes| {
+            (0..reads).for_each(|_| waits.note(NOW_NS.replace(NOW_NS.get() + 1000 * us), bytes));
+            waits.is_slow()
+        };
+        assert!(!is_slow_after(1, 1_000_000, 0));
+        assert!(!is_slow_after(100, 1000, 1_000_000));
+        assert!(is_slow_after(30, 1000, 0));
+        NOW_NS.set(NOW_NS.get() + QUIET_NS);
+        assert!(!waits.is_slow() && is_slow_after(1, 1000, 0));
+        assert!(!is_slow_after(300, 5, 0));
+    }
+}
