@@ -5,6 +5,9 @@
 
 use std::ffi::CStr;
 use std::ptr;
+use std::sync::LazyLock;
+use std::sync::atomic::AtomicUsize;
+use std::sync::atomic::Ordering::Relaxed;
 
 use kvd_core::allowance::Heap;
 use tikv_jemallocator::Jemalloc;
@@ -67,4 +70,25 @@ fn counter(name: &CStr) -> *const u64 {
     let out = (&raw mut counter).cast();
     unsafe { tikv_jemalloc_sys::mallctl(name.as_ptr(), out, &raw mut size, ptr::null_mut(), 0) };
     counter
+}
+
+/// The running threads for sockets and blocking jobs.
+static POOL_THREADS: AtomicUsize = AtomicUsize::new(0);
+
+/// Further ones only wait for a disk. A full cache for each would take half a megabyte.
+static BUSY_THREADS_MAX: LazyLock<usize> =
+    LazyLock::new(|| 4 * std::thread::available_parallelism().map_or(1, usize::from));
+const SMALL_CACHE_BYTES_MAX: usize = 256;
+
+#[expect(unsafe_code, reason = "jemalloc reads one `usize`")]
+pub(crate) fn begin_pool_thread() {
+    if POOL_THREADS.fetch_add(1, Relaxed) >= *BUSY_THREADS_MAX {
+        let (name, mut bytes) = (c"thread.tcache.max".as_ptr(), SMALL_CACHE_BYTES_MAX);
+        let (new, size) = ((&raw mut bytes).cast(), size_of::<usize>());
+        unsafe { tikv_jemalloc_sys::mallctl(name, ptr::null_mut(), ptr::null_mut(), new, size) };
+    }
+}
+
+pub(crate) fn end_pool_thread() {
+    POOL_THREADS.fetch_sub(1, Relaxed);
 }

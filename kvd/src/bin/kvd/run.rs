@@ -16,6 +16,7 @@ use kvd::raft::transport::NoAuth;
 use kvd::tls::{self, Tls};
 use kvd_core::storage::Calls;
 
+use crate::allocator;
 use crate::pid_file::PidFile;
 use crate::ports::{bind, bind_clients, bind_socket};
 use crate::process::NodeProcess;
@@ -44,6 +45,8 @@ pub(crate) fn run(node_config: NodeConfig) -> Result<(), Failed> {
     let secrets = ClusterSecrets::load(&node_config)?;
     let io_runtime = tokio::runtime::Builder::new_multi_thread()
         .thread_name("kvd-io")
+        .on_thread_start(allocator::begin_pool_thread)
+        .on_thread_stop(allocator::end_pool_thread)
         .enable_all()
         .build()
         .map_err(Failed::no_thread)?;
