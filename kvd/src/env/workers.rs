@@ -4,6 +4,7 @@ use std::collections::VecDeque;
 use std::sync::{Arc, Condvar, Mutex};
 
 use kvd_core::lock::Locked as _;
+use kvd_core::storage::ScanThreads;
 use tokio::sync::oneshot;
 
 use super::{Wake, Workers};
@@ -175,6 +176,22 @@ impl Workers for Threads {
         tokio::task::spawn_blocking(job);
     }
 }
+
+/// Real threads for the scans of a slow engine. Each lives for tens of reads.
+#[doc(hidden)]
+pub const SCAN_THREADS: ScanThreads = ScanThreads {
+    stopwatch: super::stopwatch,
+    each: |count, read| {
+        std::thread::scope(|scope| {
+            for n in 0..count {
+                let thread = std::thread::Builder::new().name("kvd-scan".to_owned());
+                if thread.spawn_scoped(scope, move || read(n)).is_err() {
+                    read(n);
+                }
+            }
+        });
+    },
+};
 
 #[cfg(test)]
 mod tests {

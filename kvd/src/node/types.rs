@@ -8,6 +8,7 @@ use kvd_core::resp::Reply;
 use kvd_core::storage::ReadView;
 
 pub use crate::config::{ConfigLimits, ReadLevel, RedirectMode};
+use crate::raft::apply::fetch::Fetcher;
 use crate::raft::{Member, NodeId};
 
 /// A node's current role in its cluster.
@@ -90,6 +91,8 @@ pub struct Reading {
     now_ms: u64,
     /// The cluster's feature level.
     level: u16,
+    /// Present while a read of the engine waits for the disk.
+    pub(crate) fetcher: Option<Arc<Fetcher>>,
 }
 
 struct Contents {
@@ -116,6 +119,7 @@ impl Reading {
             replicated_ms,
             now_ms,
             level: FEATURE_LEVEL,
+            fetcher: None,
         }
     }
 

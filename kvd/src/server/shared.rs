@@ -11,7 +11,7 @@ use super::cut_off::CutOff;
 use super::download::Downloads;
 use super::host::Host;
 use super::logins::Logins;
-use super::reads::{ReadExecutor, ReadPool, Reader, Views};
+use super::reads::{ReadExecutor, Reader, Views};
 use super::replies::ReplyStore;
 use super::sentinel::Sentinel;
 use super::session::{Session, Subscriptions, Tracker};
@@ -92,7 +92,6 @@ impl Shared {
             logins.clone(),
             writer.clone(),
             Views::new(host.clone(), routing.clone(), scripts.clone()),
-            ReadPool::new(replies.clone()).into(),
             executor.into(),
         );
         let cut_off = Arc::new(CutOff::new(

@@ -202,7 +202,7 @@ fn interleave(
 }
 
 /// Builds a command batch. Also returns the positions of the SELECT commands that it inserted.
-fn encode<'r>(
+pub(super) fn encode<'r>(
     requests: impl Iterator<Item = &'r Request> + Clone,
     watched: &Watched,
 ) -> (Group, Vec<usize>) {

@@ -33,6 +33,7 @@ use self::failed::{Failed, Result};
 
 fn main() {
     kvd_core::allowance::measure_with(allocator::HEAP);
+    kvd_core::storage::overlap_scans_with(kvd::env::SCAN_THREADS);
     let result = cli::parse().and_then(|invocation| match invocation {
         Invocation::Node(node) => run::run(*node),
         Invocation::Command(command) => execute(*command),

@@ -401,7 +401,9 @@ impl Barrier {
         })?;
         let replicated_ms = Position::time_of(view.mark());
         let now_ms = now_ms.max(replicated_ms);
-        Ok(Reading::new(view, replicated_ms, now_ms).at_level(self.core.feature_level()))
+        let mut reading = Reading::new(view, replicated_ms, now_ms);
+        reading.fetcher = self.core.machine.fetcher().cloned();
+        Ok(reading.at_level(self.core.feature_level()))
     }
 }
 

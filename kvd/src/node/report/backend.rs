@@ -119,6 +119,16 @@ fn of_costs(costs: &Costs, line: &mut dyn FnMut(&str, String)) {
         );
         line(&format!("backend_call_{}", call.name()), text);
     }
+    let waits = costs.read_waits();
+    line("backend_slow_reads", u8::from(waits.is_slow()).to_string());
+    line(
+        "backend_read_wait_usec",
+        waits.usual().as_micros().to_string(),
+    );
+    line(
+        "backend_read_wait_seconds",
+        format!("{:.3}", waits.total().as_secs_f64()),
+    );
     line("backend_changes_written", costs.changes().to_string());
 }
 

@@ -8,13 +8,22 @@ use crate::raft::apply::state_machine::{BacklogLimit, StateMachine};
 /// The engine whose checkpoints write only the changes.
 const LSM_ENGINE: &str = "fjall";
 
+/// While reads wait for the disk, no other engine helps.
+const SLOW_READS: &str = "add memory or use a disk with faster reads";
+
 /// A volatile engine, or one without views, gets no larger backlog than this from any budget.
 const SMALL_BACKLOG_BYTES_MAX: usize = 160 << 20;
 
 pub(super) fn throttling(machine: &StateMachine) -> Throttling {
     let (stalled, store) = (machine.flusher().stalled(), machine.store());
     let (engine, backlog_bytes_max) = (store.engine(), store.counters().unflushed_bytes_max);
-    let remedy = |limit| remedy(limit, engine.name(), engine.caps(), backlog_bytes_max);
+    let remedy = |limit| match limit {
+        BacklogLimit::Memory if engine.is_slow() => SLOW_READS.to_owned(),
+        BacklogLimit::RecoveryTarget if engine.is_slow() => {
+            format!("raise --recovery-target or {SLOW_READS}")
+        }
+        _ => remedy(limit, engine.name(), engine.caps(), backlog_bytes_max),
+    };
     Throttling {
         share: stalled.share,
         total_ms: stalled.total.as_millis() as u64,

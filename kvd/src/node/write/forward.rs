@@ -82,6 +82,7 @@ impl Proposer {
         term: u64,
         groups: Vec<Group>,
     ) -> Response {
+        let _fetched = self.fetch(&groups).await;
         let shares_response =
             groups.len() > 1 && self.core.feature_level() >= CHECKED_FORWARD_LEVEL;
         let queue = |group: Group| {

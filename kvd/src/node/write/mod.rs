@@ -30,9 +30,11 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use derive_new::new;
+use kvd_core::command::{self, Flags};
 use kvd_core::lock::Locked as _;
 use kvd_core::planted;
 use kvd_core::resp::Reply;
+use kvd_core::storage::Fetched;
 use openraft::errors::ClientWriteError;
 use openraft::raft::ClientWriteResult;
 use openraft::vote::leader_id_std::CommittedLeaderId;
@@ -53,7 +55,7 @@ use super::peer::publish::Publisher;
 use super::setup::NodeMetrics;
 use super::time::Timekeeper;
 use crate::access::Access;
-use crate::raft::apply::entries::batch::resets_time;
+use crate::raft::apply::entries::batch::{logged_row, resets_time};
 use crate::raft::apply::entries::outcome::{AppliedBatch, EntryOutcome};
 use crate::raft::entry::{Group, GroupBuilder, Stamp};
 use crate::raft::{Proposal, ReplySlot, TypeConfig, entry};
@@ -234,6 +236,7 @@ impl Proposer {
 impl Proposer {
     /// Proposes a client's batch and waits for its outcome, for a bounded time.
     pub(super) async fn propose(self: &Arc<Self>, group: Group) -> Result<AppliedBatch, Reply> {
+        let _fetched = self.fetch(std::slice::from_ref(&group)).await;
         let (job, outcome) = Job::new(group, self.core.settings.hold);
         // The queue's task may be blocked with the Raft thread. A heavy batch may wait long on the
         // leader, so it must not hold a permit or a response that light ones need.
@@ -255,6 +258,18 @@ impl Proposer {
             _ if let Some(name) = self.core.long_command() => Err(outcome::timed_out_behind(name)),
             Ok(Outcome::Unknown) | Err(_) => Err(outcome::leadership_changed()),
             Ok(Outcome::TimedOut) => Err(outcome::no_majority()),
+        }
+    }
+
+    /// On a leader with a slow engine, reads what these batches need, so that no other waits for it.
+    async fn fetch(&self, groups: &[Group]) -> Vec<Fetched> {
+        // The attempts for blocked clients are proposed together, and must keep their order.
+        let may_wait = |_: &_| !groups.iter().any(starts_with_blocking);
+        match self.core.machine.fetcher().filter(may_wait) {
+            Some(fetcher) if matches!(self.core.leadership(), Leadership::Mine { .. }) => {
+                Box::pin(fetcher.for_client(&*self.core.env.workers, groups)).await
+            }
+            _ => Vec::new(),
         }
     }
 
@@ -503,6 +518,13 @@ impl Proposer {
         self.push_back_to_front(held);
         self.wake.notify_one();
     }
+}
+
+fn starts_with_blocking(group: &Group) -> bool {
+    let mut args = Vec::new();
+    let is_blocking = |spec, args| command::unwrapped(spec, args).0.has(Flags::BLOCKING);
+    matches!(group.commands().next_into(&mut args), Ok(true))
+        && logged_row(&args).is_ok_and(|spec| is_blocking(spec, &args))
 }
 
 /// Answers batches that are kept out of the log: they did not happen.

@@ -17,6 +17,7 @@
 
 pub(crate) mod checkpoints;
 pub(crate) mod entries;
+pub(crate) mod fetch;
 mod jobs;
 pub mod position;
 mod progress;

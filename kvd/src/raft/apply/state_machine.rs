@@ -24,13 +24,14 @@ pub(crate) use super::checkpoints::schedule::BacklogLimit;
 use super::entries::deferral;
 use super::entries::digests::Digests;
 use super::entries::executor::Executor;
+use super::fetch::{self, Fetcher};
 use super::jobs::{ApplyJob, SnapshotJob, run, spool};
 use super::position::Position;
 pub(crate) use super::progress::ApplyProgress;
 use super::progress::WorkerState;
 pub use super::progress::{ApplyProgress as Progress, Observer};
 use super::scripts::precomputed::Precomputed;
-use crate::env::{self, BoxFuture, Env, Worker, Workers};
+use crate::env::{self, BoxFuture, Env, Watched as _, Worker, Workers};
 use crate::raft::entry::Group;
 use crate::raft::log::{Hold, LogStore};
 use crate::raft::snapshot::spool::{SnapshotData, SnapshotMeta, SnapshotSource, Spool};
@@ -61,6 +62,7 @@ struct Inner {
     workers: Arc<dyn Workers>,
     apply: Worker<ApplyJob>,
     flusher: Flusher,
+    fetcher: Arc<Fetcher>,
     snapshots: Worker<SnapshotJob>,
     dir: Arc<SnapshotDir>,
     shared: Arc<WorkerState>,
@@ -151,6 +153,7 @@ impl StateMachine {
         });
         StateMachine {
             inner: Arc::new(Inner {
+                fetcher: Fetcher::new(store.clone()).into(),
                 store,
                 log,
                 workers: env.workers.clone(),
@@ -170,6 +173,11 @@ impl StateMachine {
     /// The store, for reads.
     pub fn store(&self) -> &Arc<Store> {
         &self.inner.store
+    }
+
+    /// `None` while the engine's reads are quick.
+    pub(crate) fn fetcher(&self) -> Option<&Arc<Fetcher>> {
+        Some(&self.inner.fetcher).filter(|fetcher| fetcher.is_needed())
     }
 
     /// Whether the engine keeps its contents over a restart. Otherwise snapshot files do.
@@ -381,8 +389,10 @@ impl StateMachine {
         while more && let Some(first) = entries.try_next().await? {
             let mut bytes = proposal_bytes(&first.0);
             let mut batch = vec![first];
+            let fetcher = self.fetcher();
             let bytes_max = match self.inner.flusher.is_limited() {
                 true => LIMITED_BATCH_BYTES_MAX,
+                false if fetcher.is_some() => fetch::WINDOW_BYTES,
                 false => BATCH_BYTES_MAX,
             };
             while batch.len() < ENTRIES_PER_BATCH_MAX && bytes < bytes_max {
@@ -399,6 +409,21 @@ impl StateMachine {
                     None => break,
                 }
             }
+            let mut _fetched = Vec::new();
+            if let Some(fetcher) = fetcher {
+                // The leader has fetched for its own entries before their append.
+                let entries = batch
+                    .iter()
+                    .map(|(entry, responder)| (entry, responder.is_none()));
+                let floor_ms = self
+                    .progress()
+                    .current()
+                    .expiring
+                    .then(|| self.expiry_floor().1);
+                _fetched = fetcher
+                    .for_entries(&*self.inner.workers, entries.collect(), floor_ms)
+                    .await;
+            }
             // The state must not get ahead of the local durable log, or a crash could keep the
             // state and lose its entries.
             let last = batch.last().map_or(0, |(entry, _)| entry.log_id.index);
@@ -409,7 +434,10 @@ impl StateMachine {
                 let (done, wait) = oneshot::channel();
                 let since = Instant::now();
                 let job = ApplyJob::Apply { batch, since, done };
-                if bytes <= IN_PLACE_BYTES_MAX && self.inner.in_place.load(Ordering::Relaxed) {
+                if bytes <= IN_PLACE_BYTES_MAX
+                    && fetcher.is_none()
+                    && self.inner.in_place.load(Ordering::Relaxed)
+                {
                     self.inner.apply.run(job);
                 } else {
                     self.inner.apply.submit(job);

@@ -50,10 +50,10 @@ impl Connection {
                 self.batch.push_reply(reply);
                 return Ok(());
             }
-            let command = command.take().or_else(|| request.blocking());
-            let (command, waited_from) = (command.expect("the request may wait"), started);
+            let next = command.take().or_else(|| request.blocking());
+            let (next, waited_from) = (next.expect("the request may wait"), started);
             let Some(outcome) = self
-                .serve_blocking(&request, command, arrived, &mut started)
+                .serve_blocking(&request, next, arrived, &mut started, &mut command)
                 .await
             else {
                 self.session.closing = true;
@@ -122,6 +122,7 @@ impl Connection {
         command: Blocking,
         arrived: Instant,
         started: &mut Instant,
+        again: &mut Option<Blocking>,
     ) -> Option<Served> {
         let shared = self.shared.clone();
         let ticket = Ticket::take(&shared.blocked, command.awaited_keys(self.session.db));
@@ -164,6 +165,8 @@ impl Connection {
             .wait_blocked(request, &waiter, arrived.elapsed())
             .await?;
         *started = Instant::now();
+        // If that read finds nothing, `$` must keep its meaning.
+        *again = matches!(served, Served::Read(_)).then(|| waiter.command.clone());
         // ONCE must store a timeout too: an earlier try may be waiting, or served, on another node.
         if waiter.command.is_once() && served.is_timeout() {
             self.wait_with_grace(shared.clients.pause.over(true), Duration::ZERO)
@@ -262,6 +265,7 @@ async fn first_step(
             .views
             .checked(session, &mut attempts, requests, !inline)
             .await?;
+        let inline = inline && reading.fetcher.is_none();
         let look = move || {
             let view = reading.database(db).map_err(Into::into);
             let seen = view.and_then(|view| Ok((command.first_step(&view)?, view.met_due())));

@@ -1,11 +1,11 @@
 //! Executes cheap reads on the I/O thread, and encodes their replies straight into the output.
-//! A read whose reply turns out long starts again on a worker.
+//! A read whose reply turns out long starts again on a worker, as does a miss on a slow engine.
 
 use kvd_core::command::session::effect::ReplyMode;
 use kvd_core::command::{Call, Flags, REPLY_BYTES_MAX, Role};
 use kvd_core::keyspace::{Lookups, View};
 use kvd_core::resp::Reply;
-use kvd_core::{command, resp, storage};
+use kvd_core::{allowance, command, resp, storage};
 use tokio::time::Instant;
 
 use super::Connection;
@@ -127,7 +127,12 @@ impl Connection {
             }
             let Some(request) = left.next() else { break };
             let (room, lookups) = (bytes_max.saturating_sub(bytes), view.lookups());
-            let reply = match self.execute_inline(request, &view, room)? {
+            let mut execute = || self.execute_inline(request, &view, room);
+            let executed = match reading.fetcher {
+                Some(_) => allowance::from_table(execute).unwrap_or(Ok(Inline::Deferred)),
+                None => execute(),
+            };
+            let reply = match executed? {
                 Inline::Written => {
                     ran.requests += 1;
                     continue;

@@ -20,7 +20,8 @@ use tokio::time::{Instant, sleep};
 pub(super) use self::executor::ReadExecutor;
 use self::executor::{Obstacle, ReadOptions};
 use self::permits::Permit;
-pub(super) use self::pool::{Claim, ReadPool};
+pub(super) use self::pool::Claim;
+use self::pool::ReadPool;
 pub(super) use self::views::{ReadAttempts, Views, failed};
 use super::host::{Condition, Host};
 use super::logins::Logins;
@@ -28,7 +29,7 @@ use super::proposed::BatchError;
 use super::replies::{Collector, HeldReply, ReplyStore};
 use super::request::Request;
 use super::session::{Session, Watched};
-use super::writes::Writer;
+use super::writes::{Writer, encode};
 use crate::env::{self, Env};
 use crate::metrics::Metrics;
 use crate::node::ReadLevel;
@@ -57,6 +58,7 @@ pub(crate) struct Reader {
     logins: Arc<Logins>,
     writer: Arc<Writer>,
     pub(super) views: Views,
+    #[new(value = "ReadPool::new(executor.replies.clone()).into()")]
     pub(super) pool: Arc<ReadPool>,
     executor: Arc<ReadExecutor>,
 }
@@ -172,6 +174,18 @@ impl Reader {
                 Ok(checked) => checked,
                 Err(error) => return (requests, Err(error)),
             };
+            let mut _fetched = Vec::new();
+            if let Some(fetcher) = &reading.fetcher {
+                if inline {
+                    cheap = false;
+                    continue;
+                }
+                if has_several_keys(&requests) {
+                    reading.become_long();
+                    let groups = [encode(requests.iter(), &Watched::new()).0];
+                    _fetched = Box::pin(fetcher.for_client(&*self.env.workers, &groups)).await;
+                }
+            }
             let how = ReadOptions {
                 memory: claim.reservation(),
                 caller: session.script_caller(requests.iter()),
@@ -271,5 +285,12 @@ impl Reader {
         }
         let proposed = self.host.propose(group.finish()).await;
         session.record_write(proposed.index());
+    }
+}
+
+fn has_several_keys(requests: &[Request]) -> bool {
+    match requests {
+        [only] => only.spec.keys_of(&only.args.slices()).nth(1).is_some(),
+        _ => true,
     }
 }

@@ -11,6 +11,7 @@ use kvd_core::lock::Locked as _;
 use kvd_core::storage::{Caps, Counters, DELETIONS_MAX, Store};
 
 use crate::config::Values;
+use crate::raft::apply::fetch;
 
 /// The share of the target that the replay may take. The rest is for the start, and for error.
 const REPLAY_SHARE: f64 = 0.85;
@@ -46,8 +47,24 @@ pub(crate) fn replay_work(apply_time: Duration, log_bytes: usize) -> Duration {
     apply_time + LOG_KIB_TIME.mul_f64(log_bytes as f64 / 1024.0)
 }
 
-/// Without deltas, more frequent checkpoints of a large tree would stop writes nearly altogether.
+/// A replay has this many reads in flight on average, since it applies between its fetches.
+const REPLAY_READS: u32 = fetch::READERS as u32 / 2;
+
+/// The time of a replay's first read of a key, on the disk that reads have last waited for.
 fn cold_key_time(store: &Store) -> Duration {
+    lookup_time(store).max(wait_per_key(store))
+}
+
+fn wait_per_key(store: &Store) -> Duration {
+    let wait = store
+        .engine()
+        .costs()
+        .map(|costs| costs.read_waits().usual());
+    wait.unwrap_or_default() / REPLAY_READS
+}
+
+/// Without deltas, more frequent checkpoints of a large tree would stop writes nearly altogether.
+fn lookup_time(store: &Store) -> Duration {
     if !store.takes_deltas() {
         return COLD_KEY_TIME;
     }
@@ -198,8 +215,10 @@ impl CheckpointSchedule {
     /// The estimated time of a replay after a crash now; `None` for a volatile engine.
     pub(super) fn replay_time(&self) -> Option<Duration> {
         let counters = self.store.counters();
-        self.is_durable
-            .then(|| self.state.locked().replay_time(&counters))
+        // The schedule learns of a slow disk only at a sync, since a jump would stop all writes.
+        let mut state = *self.state.locked();
+        state.cold_key_time = state.cold_key_time.max(wait_per_key(&self.store));
+        self.is_durable.then(|| state.replay_time(&counters))
     }
 
     fn gauges(&self, counters: &Counters) -> impl Iterator<Item = Gauge> + use<> {

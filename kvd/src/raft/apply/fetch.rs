@@ -1,0 +1,358 @@
+//! Reads what commands will need from a slow engine ahead of them, and in parallel.
+//!
+//! Apply is serial, so each of its misses holds up all writes. As in Calvin (Thomson et al., 2012), the
+//! leader fetches for a batch before it queues it. A follower and a replay fetch for the next entries.
+//! The records of the named keys come first. A trial then finds the pages of collections and indexes.
+//!
+//! It only fills the table, so it changes no result. Errors are ignored, since they recur.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use derive_new::new;
+use futures_util::future::join_all;
+use kvd_core::allowance;
+use kvd_core::command::{self, Spec, trial};
+use kvd_core::keyspace::{Databases, Db, View, encoding};
+use kvd_core::storage::{Fetched, FetchingRead, Mark, Store};
+use openraft::EntryPayload;
+use tokio::sync::Semaphore;
+use tokio::time::timeout;
+
+use super::entries::executor::expiry_limit;
+use super::position::Position;
+use super::scripts::prepared::SCRIPT_EFFECTS;
+use crate::env::{self, Workers};
+use crate::raft::entry::{self, Group, GroupBuilder, Rule};
+use crate::raft::types::Entry;
+use crate::scripting::ScriptEffect;
+
+/// The reads in flight for one caller, and for all together.
+pub(crate) const READERS: usize = 32;
+const READERS_MAX: usize = 64;
+
+/// Entries of about this size are fetched for together, so that what they need can stay pinned.
+pub(crate) const WINDOW_BYTES: usize = 128 << 10;
+
+/// A client's batch goes on after this time, so that a hung read meets the batch's own deadlines.
+const CLIENT_WAIT_MAX: Duration = Duration::from_secs(2);
+
+/// A client's thread looks for this many keys in the table itself.
+const INLINE_KEYS_MAX: usize = 2048;
+
+type Key = (Db, Vec<u8>);
+
+/// The results must be kept until the commands have run.
+#[derive(new)]
+pub(crate) struct Fetcher {
+    store: Arc<Store>,
+    #[new(value = "Arc::new(Semaphore::new(READERS_MAX))")]
+    readers: Arc<Semaphore>,
+}
+
+/// One worker's state of the store.
+struct Basis<'a> {
+    read: FetchingRead<'a>,
+    databases: Databases,
+    mark: &'a Mark,
+}
+
+impl Fetcher {
+    pub(crate) fn is_needed(&self) -> bool {
+        self.store.engine().is_slow()
+    }
+
+    pub(crate) async fn for_client(&self, workers: &dyn Workers, groups: &[Group]) -> Vec<Fetched> {
+        timeout(CLIENT_WAIT_MAX, self.fetch(workers, groups))
+            .await
+            .unwrap_or_default()
+    }
+
+    /// Each entry comes with whether its batches still need a fetch. No key expires before
+    /// `expiry_floor_ms`, and none at all without one.
+    pub(crate) async fn for_entries(
+        &self,
+        workers: &dyn Workers,
+        entries: Vec<(&Entry, bool)>,
+        expiry_floor_ms: Option<u64>,
+    ) -> Vec<Fetched> {
+        let (mut groups, mut time_ms, mut commands) = (Vec::new(), 0, 0);
+        for (entry, is_wanted) in entries {
+            if let EntryPayload::Normal(proposal) = &entry.payload
+                && let Ok((stamp, own)) = entry::decode(proposal.bytes.clone())
+            {
+                time_ms = stamp.time_ms;
+                commands += own.iter().map(Group::len).sum::<usize>();
+                groups.extend(own.into_iter().filter(|_| is_wanted));
+            }
+        }
+        if let Some(from_ms) = expiry_floor_ms {
+            let store = self.store.clone();
+            let expiring = env::blocking(workers, move || {
+                let read = store.try_read().ok()?;
+                View::new(&read, 0, 0)
+                    .ok()?
+                    .expiring_keys(from_ms, time_ms, expiry_limit(commands))
+                    .ok()
+            });
+            groups.extend(expiring.await.flatten().into_iter().flatten().map(deletion));
+        }
+        self.fetch(workers, &groups).await
+    }
+
+    async fn fetch(&self, workers: &dyn Workers, groups: &[Group]) -> Vec<Fetched> {
+        let (mut keys, mut paged, mut fetched) = (keys_of(groups), BTreeSet::new(), Vec::new());
+        if keys.len() <= INLINE_KEYS_MAX {
+            self.drop_cached(&mut keys, &mut paged);
+        }
+        let record = |basis: &Basis<'_>, key: Key| {
+            let view = View::of_database(&basis.read, &basis.databases, key.0, 0, 0);
+            trial::leads_to_pages(&view, &key.1).ok()?.then_some(key)
+        };
+        paged.extend(self.in_parallel(workers, keys, record, &mut fetched).await);
+        if paged.is_empty() || !self.is_needed() {
+            return fetched;
+        }
+        let mut trials = Vec::new();
+        for_each_command(groups, |db, spec, args| {
+            if trial::can_try(spec, args)
+                && spec
+                    .keys_of(args)
+                    .any(|key| paged.contains(&(db, key.to_vec())))
+            {
+                trials.push((db, spec, args.iter().map(|arg| arg.to_vec()).collect()));
+            }
+        });
+        let run = |basis: &Basis<'_>, (db, spec, args): (Db, &'static Spec, Vec<Vec<u8>>)| {
+            let args: Vec<_> = args.iter().map(Vec::as_slice).collect();
+            let position = (basis.mark.index, Position::time_of(basis.mark));
+            trial::run(&basis.read, basis.databases, position, db, spec, &args);
+            None
+        };
+        self.in_parallel(workers, trials, run, &mut fetched).await;
+        fetched
+    }
+
+    /// Removes the keys whose records the table has. Those that lead to pages go to `paged`.
+    fn drop_cached(&self, keys: &mut Vec<Key>, paged: &mut BTreeSet<Key>) {
+        let Ok(read) = self.store.try_read() else {
+            return;
+        };
+        let Ok(Ok(databases)) = allowance::from_table(|| Databases::read(&read)) else {
+            return;
+        };
+        keys.retain(|key| {
+            let view = View::of_database(&read, &databases, key.0, 0, 0);
+            let found = allowance::from_table(|| trial::leads_to_pages(&view, &key.1));
+            paged.extend(matches!(found, Ok(Ok(true))).then(|| key.clone()));
+            found.is_err()
+        });
+    }
+
+    /// Gives each worker a run of `items`, and returns the keys that `step` has returned.
+    async fn in_parallel<T: Send + 'static>(
+        &self,
+        workers: &dyn Workers,
+        items: Vec<T>,
+        step: fn(&Basis<'_>, T) -> Option<Key>,
+        fetched: &mut Vec<Fetched>,
+    ) -> Vec<Key> {
+        let (share, mut items, mut jobs) =
+            (items.len().div_ceil(READERS), items.into_iter(), Vec::new());
+        while items.len() > 0 {
+            let (own, store): (Vec<T>, _) =
+                (items.by_ref().take(share).collect(), self.store.clone());
+            jobs.push(async move {
+                let permit = self.readers.clone().acquire_owned().await;
+                let job = move || {
+                    let _permit = permit;
+                    fetch_all(&store, own, step)
+                };
+                env::blocking(workers, job).await?
+            });
+        }
+        let mut keys = Vec::new();
+        for (pinned, found) in join_all(jobs).await.into_iter().flatten() {
+            fetched.push(pinned);
+            keys.extend(found);
+        }
+        keys
+    }
+}
+
+fn fetch_all<T>(
+    store: &Store,
+    items: Vec<T>,
+    step: fn(&Basis<'_>, T) -> Option<Key>,
+) -> Option<(Fetched, Vec<Key>)> {
+    let view = store.try_read().ok()?;
+    let read = FetchingRead::new(&view);
+    let basis = Basis {
+        databases: Databases::read(&read).ok()?,
+        read,
+        mark: view.mark(),
+    };
+    // A slow read that is not kept would be repeated.
+    let wanted = items
+        .into_iter()
+        .take_while(|_| !(basis.read.is_full() && store.engine().is_slow()));
+    let keys = wanted.filter_map(|item| step(&basis, item)).collect();
+    Some((basis.read.finish()?, keys))
+}
+
+fn deletion((db, key): Key) -> Group {
+    let mut builder = GroupBuilder::new(Rule::Each);
+    builder.command(&[b"DEL", &key[..]]);
+    let mut group = builder.finish();
+    group.db = db;
+    group
+}
+
+/// The named keys in the engine's order, in which neighbours share its pages.
+fn keys_of(groups: &[Group]) -> Vec<Key> {
+    let mut keys = Vec::new();
+    for_each_command(groups, |db, spec, args| {
+        keys.extend(spec.keys_of(args).map(|key| (db, key.to_vec())));
+    });
+    keys.sort_by_cached_key(|(db, key)| (*db, encoding::slot(key), encoding::hash48(key)));
+    keys.dedup();
+    keys
+}
+
+/// Visits clients' commands, also those inside ONCE and among the effects of a script.
+fn for_each_command(groups: &[Group], mut visit: impl FnMut(Db, &'static Spec, &[&[u8]])) {
+    let mut offer = |db, args: &[&[u8]]| {
+        let spec = args.first().and_then(|_| command::lookup(args).ok());
+        let (spec, args) = command::unwrapped(spec.filter(|spec| spec.accepts(args.len()))?, args);
+        spec.accepts(args.len()).then(|| visit(db, spec, args))?;
+        command::selected(spec, args)
+    };
+    for group in groups.iter().filter(|group| !group.is_internal()) {
+        let (mut commands, mut args, mut db) = (group.commands(), Vec::new(), group.db);
+        while let Ok(true) = commands.next_into(&mut args) {
+            let [SCRIPT_EFFECTS, _, mut effects, ..] = args[..] else {
+                db = offer(db, &args).unwrap_or(db);
+                continue;
+            };
+            while let Some(effect) = ScriptEffect::decode(&mut effects) {
+                if let ScriptEffect::Command { db, args, .. } = effect {
+                    offer(db, &args);
+                }
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use kvd_core::level::FEATURE_LEVEL;
+    use kvd_core::storage::{Caps, Feed, MemoryEngine, Read as _};
+
+    use super::*;
+    use crate::env::Threads;
+    use crate::raft::apply::entries::executor::Executor;
+    use crate::raft::fixtures::{group, stamp, stamped};
+
+    /// Over a slow engine and without a cache, so that only what is pinned stays in the table.
+    fn executor() -> Executor {
+        let store = Store::new(Arc::new(MemoryEngine::new().with_slow_reads()));
+        Executor::new(Arc::new(store.with_cache(0))).unwrap()
+    }
+
+    /// It is stamped `index` seconds.
+    fn entry_of(index: u64, lines: impl IntoIterator<Item = impl AsRef<str>>) -> Entry {
+        let batch = |line: &str| group(&line.split(' ').collect::<Vec<_>>());
+        let groups: Vec<_> = lines.into_iter().map(|line| batch(line.as_ref())).collect();
+        stamped(index, stamp(FEATURE_LEVEL, 1000 * index), &groups)
+    }
+
+    async fn fetch(store: &Arc<Store>, entry: &Entry) -> Vec<Fetched> {
+        Fetcher::new(store.clone())
+            .for_entries(&Threads, vec![(entry, true)], Some(0))
+            .await
+    }
+
+    #[tokio::test]
+    async fn apply_finds_records_pages_absent_keys_and_due_keys_in_the_table() {
+        let pad = "x".repeat(300);
+        let lines = |count, template: &str| -> Vec<String> {
+            (0..count)
+                .map(|n: usize| {
+                    template
+                        .replace('#', &(n * 500 / count).to_string())
+                        .replace('_', &pad)
+                })
+                .collect()
+        };
+        let large = format!("SET k# {}", "x".repeat(20_000));
+        for (fill, change) in [
+            (&large[..], "EXPIRE k# 99"),
+            ("SET k# 1", "INCR new#"),
+            ("HSET h f# _", "HSET h f# _"),
+            ("ZADD z # #_", "ZINCRBY z 0.5 #_"),
+            ("HSET d# t #_", "HSET d# t #_y"),
+            ("SET k# 1 PX 500", "GET none"),
+        ] {
+            let mut misses = Vec::new();
+            for fetches in [false, true] {
+                let mut executor = executor();
+                let store = executor.store().clone();
+                let filling = [
+                    entry_of(1, ["FT.CREATE i PREFIX 1 d SCHEMA t TAG"]),
+                    entry_of(2, lines(500, fill)),
+                ];
+                executor.apply(filling.iter()).unwrap();
+                store.sync().unwrap();
+                let entry = entry_of(3, lines(100, change));
+                let fetched = if fetches {
+                    fetch(&store, &entry).await
+                } else {
+                    Vec::new()
+                };
+                store.tend().unwrap();
+                let before = store.cache_counts().misses;
+                executor.apply([&entry].into_iter()).unwrap();
+                misses.push(store.cache_counts().misses - before);
+                drop(fetched);
+                store.sync().unwrap();
+                assert_eq!(store.cache_counts().bytes, 0, "{change}");
+            }
+            assert!(10 * misses[1] < misses[0], "{change}: {misses:?}");
+        }
+    }
+
+    #[tokio::test]
+    async fn a_reader_can_fetch_while_a_replacement_waits_for_its_view() {
+        struct Empty;
+        impl Feed for Empty {
+            fn next(&mut self, _: &mut dyn FnMut(&[u8], &[u8])) -> kvd_core::storage::Result<bool> {
+                Ok(false)
+            }
+        }
+        let engine = MemoryEngine::with_caps(Caps::DURABLE).with_slow_reads();
+        let store = Arc::new(Store::new(Arc::new(engine)));
+        let (view, replaced) = (store.read().unwrap(), store.clone());
+        let replace = env::blocking(&Threads, move || {
+            replaced.replace(&mut Empty, &Mark::default())
+        });
+        let read = async {
+            while !fetch(&store, &entry_of(1, ["GET k"])).await.is_empty() {}
+            drop(view);
+        };
+        assert!(matches!(tokio::join!(replace, read).0, Some(Ok(()))));
+    }
+
+    #[tokio::test]
+    async fn a_fetched_absence_hides_no_key_from_an_older_reader() {
+        let mut executor = executor();
+        let store = executor.store().clone();
+        executor.apply([entry_of(1, ["SET k 1"])].iter()).unwrap();
+        let older = store.read().unwrap();
+        executor.apply([entry_of(2, ["DEL k"])].iter()).unwrap();
+        let _fetched = fetch(&store, &entry_of(3, ["GET k"])).await;
+        let record = encoding::record_key(executor.state().unwrap().epoch, b"k").into_vec();
+        assert!(older.get(&record, &mut |_| {}).unwrap());
+        assert!(!store.latest().get(&record, &mut |_| {}).unwrap());
+    }
+}
