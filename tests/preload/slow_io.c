@@ -5,6 +5,8 @@
  *                     KIND  sync, write, read, name (open, stat, rename, remove and so on), or all
  *                     MS    the delay of each call; a call ends early once the line changes
  *                     PART  a part of the path of the files concerned
+ *   KVD_SLOW_READS  a file that adds 0.5 ms to each pread while it exists, as on a network volume
+ *                   without a page cache
  */
 #define _GNU_SOURCE
 #include <dlfcn.h>
@@ -18,7 +20,7 @@
 #include <time.h>
 #include <unistd.h>
 
-enum { LINE_MAX_BYTES = 1024, STEP_MS = 10 };
+enum { LINE_MAX_BYTES = 1024, STEP_MS = 10, READ_NS = 500000 };
 
 /* Reads the armed line by raw system calls, which this library does not intercept. */
 static int read_armed(char *line)
@@ -67,13 +69,26 @@ static void delay(const char *kind, int fd, const char *path)
         nanosleep(&step, NULL);
 }
 
+/* The path argument of `delay` for a pread: none, after the wait for a cold page. */
+static const char *after_cold_read(void)
+{
+    const struct timespec wait = {0, READ_NS};
+    const char *file = getenv("KVD_SLOW_READS");
+    if (file && !access(file, F_OK))
+        nanosleep(&wait, NULL);
+    return NULL;
+}
+
 #define DELAYED(type, name, kind, fd, path, parameters, arguments) \
     type name parameters                                           \
     {                                                              \
+        static void *_Atomic next;                                 \
         int before = errno;                                        \
+        if (!next)                                                 \
+            next = dlsym(RTLD_NEXT, #name);                        \
         delay(kind, fd, path);                                     \
         errno = before;                                            \
-        return ((type(*) parameters)dlsym(RTLD_NEXT, #name))arguments; \
+        return ((type(*) parameters)next)arguments;                \
     }
 
 DELAYED(int, fsync, "sync", fd, NULL, (int fd), (fd))
@@ -84,8 +99,10 @@ DELAYED(ssize_t, pwrite64, "write", fd, NULL, (int fd, const void *buf, size_t l
         (fd, buf, len, at))
 DELAYED(int, ftruncate64, "write", fd, NULL, (int fd, off64_t len), (fd, len))
 DELAYED(ssize_t, read, "read", fd, NULL, (int fd, void *buf, size_t len), (fd, buf, len))
-DELAYED(ssize_t, pread64, "read", fd, NULL, (int fd, void *buf, size_t len, off64_t at),
+DELAYED(ssize_t, pread, "read", fd, after_cold_read(), (int fd, void *buf, size_t len, off_t at),
         (fd, buf, len, at))
+DELAYED(ssize_t, pread64, "read", fd, after_cold_read(),
+        (int fd, void *buf, size_t len, off64_t at), (fd, buf, len, at))
 DELAYED(int, statx, "name", fd, path && *path ? path : NULL,
         (int fd, const char *path, int flags, unsigned mask, void *out),
         (fd, path, flags, mask, out))

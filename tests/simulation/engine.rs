@@ -11,11 +11,12 @@ use kvd::storage::{
 use crate::bugs::{Plant, planted};
 use crate::world::MEMBERS;
 
-/// One member's engine takes deltas. Another's is volatile, so it relies on its snapshots and log.
+/// One member's engine takes deltas, and counts as slow, so only that member fetches ahead.
+/// Another's is volatile, so it relies on its snapshots and log.
 /// All engines support views: without them a reader blocks writers, and here both share one thread.
 pub(crate) fn of_member(n: usize) -> MemoryEngine {
     match n % MEMBERS {
-        1 => MemoryEngine::new().with_deltas(2),
+        1 => MemoryEngine::new().with_deltas(2).with_slow_reads(),
         2 => MemoryEngine::with_caps(Caps::VIEW.with(Caps::FAST_READ)),
         _ => MemoryEngine::new(),
     }

@@ -117,11 +117,11 @@ fn an_oversized_query_holds_up_only_its_like_and_ends_with_its_client() {
 
 #[test]
 fn read_only_scripts_that_build_large_tables_fit_the_container() {
-    const SCRIPT: &str = "local t, s = {}, string.rep('x', 2000) for n = 1, 25000 do t[n] = n .. s end for n = 1, 3e6 do end return #t";
+    const SCRIPT: &str = "local t, s = {}, string.rep('x', 2000) for n = 1, 34000 do t[n] = n .. s end for n = 1, 3e6 do end return #t";
     let (_alone, temp) = (alone(), tempfile::tempdir().unwrap());
     let node = small_node(temp.path());
-    at_once(&node, 12, |mut client| {
-        assert_eq!(client.call(&["EVAL_RO", SCRIPT, "0"]), Reply::Int(25_000));
+    at_once(&node, 4, |mut client| {
+        assert_eq!(client.call(&["EVAL_RO", SCRIPT, "0"]), Reply::Int(34_000));
     });
     assert_fits(&node, "EVAL_RO");
 }

@@ -104,6 +104,9 @@ impl<'a> Cluster<'a> {
                 .with(&["--tls-raft", "require", "--tls-auth-clients", "yes"])
                 .env("SOURCE_ADDRESS", &source);
         }
+        if env_number("KVD_CHAOS_COLD").is_some_and(|cold| cold != 0) {
+            node.set_env("KVD_SLOW_READS", self.root.to_str());
+        }
         let shims = ["slow_io", "fail_io", "lose_unsynced", "clock", "source"].map(preload);
         let shims = shims.map(|shim| shim.to_str().unwrap().to_owned());
         let dir = node.dir.clone();

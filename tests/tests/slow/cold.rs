@@ -1,0 +1,81 @@
+//! Data that is not in memory, on a disk whose reads wait.
+
+use std::ops::Range;
+use std::path::Path;
+use std::time::Duration;
+
+use kvd::resp::Reply;
+use kvd_tests::{Node, alone, until};
+
+use super::delays::{HANG, delay, delayable, release};
+use crate::dialogue::Dialogue as _;
+
+const KEYS: usize = 2000;
+
+/// A node that has found its reads slow. Each key has a page of its own, and few are in any cache.
+fn cold_node(root: &Path) -> Node {
+    let flags = [
+        "--backend-opt",
+        "cache_size=1MiB",
+        "--election-timeout",
+        "5000",
+    ];
+    let mut node = delayable(Node::new(root, "node0", "redb").with(&flags));
+    node.start();
+    let (mut client, value) = (node.client(), "x".repeat(3000));
+    (0..KEYS).for_each(|n| client.say(&format!("SET k{n} {value}")));
+    (0..KEYS).for_each(|_| client.hears("OK"));
+    assert_eq!(node.terminate(), Some(0));
+    node.start();
+    node.client().asks("SET hot 1", "OK");
+    delay(&node, "read", Duration::from_millis(1), "node0");
+    node.client().asks(&on_keys("EXISTS", 1000..1100), "100");
+    node.client().asks("INCR hot", "2");
+    assert_eq!(node.info_number("backend_slow_reads"), 1);
+    node
+}
+
+fn on_keys(command: &str, numbers: Range<usize>) -> String {
+    numbers.fold(command.to_owned(), |line, n| format!("{line} k{n}"))
+}
+
+/// The threads that the preloaded library holds in a read.
+fn reads_in_flight(node: &Node) -> usize {
+    let threads = std::fs::read_dir(format!("/proc/{}/task", node.pid().unwrap())).unwrap();
+    let calls = threads
+        .filter_map(|thread| std::fs::read_to_string(thread.ok()?.path().join("syscall")).ok());
+    calls
+        .filter(|call| call.starts_with(&format!("{} ", libc::SYS_clock_nanosleep)))
+        .count()
+}
+
+#[test]
+fn the_keys_of_a_read_or_a_write_are_fetched_together_while_cached_keys_are_served() {
+    let (_alone, temp) = (alone(), tempfile::tempdir().unwrap());
+    let node = cold_node(temp.path());
+    let (mut cold, mut hot) = (node.client(), node.client());
+    for request in [on_keys("EXISTS", 0..30), on_keys("DEL", 100..130)] {
+        delay(&node, "read", HANG, "node0");
+        cold.say(&request);
+        until("many reads are in flight", || reads_in_flight(&node) >= 12);
+        hot.asks("GET hot", "2");
+        release(&node);
+        cold.hears("30");
+    }
+}
+
+#[test]
+fn a_backup_overlaps_its_reads_and_has_every_key() {
+    let (_alone, temp) = (alone(), tempfile::tempdir().unwrap());
+    let node = cold_node(temp.path());
+    let file = temp.path().join("backup");
+    let (file, addr) = (kvd_tests::text(&file), node.addr());
+    std::thread::scope(|scope| {
+        scope.spawn(|| kvd_tests::done(&["snapshot", "save", file, "--addr", &addr]));
+        until("many reads are in flight", || reads_in_flight(&node) >= 8);
+    });
+    let mut copy = Node::new(temp.path(), "copy", "redb");
+    kvd_tests::done(&["snapshot", "restore", file, kvd_tests::text(&copy.dir)]);
+    copy.start();
+    assert_eq!(copy.client().run("DBSIZE"), Reply::Int(KEYS as i64 + 1));
+}
