@@ -196,6 +196,7 @@ fn benchmark(args: &Args) -> Result<bool> {
         dir: dir.path().to_owned(),
         engine: args.engine.clone(),
         peer: programs::REDIS.to_owned(),
+        environment: Vec::new(),
         sizes: args.sizes(),
     };
     let mut report = prepare(args, &rows, &mut setup)?;

@@ -19,6 +19,8 @@ pub(crate) struct Setup {
     pub engine: String,
     /// The Redis or Valkey executable that kvd is compared with.
     pub peer: String,
+    /// More variables for kvd and Kvrocks.
+    pub environment: Vec<(&'static str, PathBuf)>,
     pub sizes: Sizes,
 }
 

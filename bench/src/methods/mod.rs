@@ -1,6 +1,7 @@
 //! The ways to measure a row.
 
 pub(crate) mod budget;
+pub(crate) mod cold;
 pub(crate) mod documents;
 pub(crate) mod engine_share;
 pub(crate) mod heavy;

@@ -44,6 +44,13 @@ pub(super) const LARGER: &[Row] = &[
     larger("larger-fjall", "peak resident MiB, `--maxmemory 1gb`, 50 million keys, fjall", "fjall"),
 ];
 
+#[rustfmt::skip]
+pub(super) const COLD: &[Row] = &[
+    Row::new("cold-redb", "the worst of six loads with slow reads, redb", "Kvrocks", Method::Cold(1, "redb")).at_least(1.0),
+    Row::new("cold-fjall", "the same, fjall", "Kvrocks", Method::Cold(1, "fjall")).at_least(1.0),
+    Row::new("cold3", "the same, redb, three nodes", "one Kvrocks", Method::Cold(3, "redb")),
+];
+
 /// With so few keys, nearly every TTL is extended before it ends.
 const SLIDING: Work = Work::write(Command("SET key:__rand_int__ <value> EX 2"))
     .hundredth_of_keys()

@@ -24,6 +24,7 @@ pub(crate) const SETS: &[(&str, &[Row])] = &[
     ("capacity", capacity::ROWS),
     ("keys", capacity::KEYS),
     ("larger", capacity::LARGER),
+    ("cold", capacity::COLD),
     ("replicated", strings::REPLICATED),
     ("operations", strings::OPERATIONS),
     ("shards", shards::ROWS),
@@ -84,6 +85,8 @@ pub(crate) enum Method {
     Larger(&'static str),
     /// Peak memory during a reply that exceeds the budget.
     LargeReply,
+    /// This many nodes whose reads wait for the disk, beside Kvrocks.
+    Cold(u8, &'static str),
     /// A light client's latency beside this load.
     Heavy(Heavy),
     /// Peak memory under `--maxmemory`, with values of this many bytes.
@@ -251,9 +254,10 @@ impl Method {
         match *self {
             Method::Rates(rates) => rates.ours.0.engine,
             Method::Tail(engine) => engine,
-            Method::EngineShare(engine) | Method::Queue(engine) | Method::Larger(engine) => {
-                Some(engine)
-            }
+            Method::EngineShare(engine)
+            | Method::Queue(engine)
+            | Method::Larger(engine)
+            | Method::Cold(_, engine) => Some(engine),
             _ => None,
         }
     }

@@ -154,6 +154,7 @@ impl Node {
             .args(["--raft-addr", &format!("127.0.0.1:{raft_port}")])
             .args(["--name", &name, "--backend", engine])
             .args(flags)
+            .envs(setup.environment.clone())
             .arg(&dir)
             .stdin(Stdio::null())
             .stdout(Stdio::null());

@@ -1,4 +1,4 @@
-//! Redis or Valkey.
+//! Redis, Valkey or Kvrocks.
 
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
@@ -11,6 +11,7 @@ use super::ports::free_port;
 use super::until;
 use crate::cleanup::Process;
 use crate::resp::Client;
+use crate::setup::Setup;
 use crate::usage::field;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
@@ -42,6 +43,32 @@ impl Redis {
             None => command.args(["--appendonly", "no"]),
             Some(fsync) => command.args(["--appendonly", "yes", "--appendfsync", fsync]),
         };
+        Redis::run(command, port, dir)
+    }
+
+    /// Starts the `kvrocks` on the path, without compression or syncs.
+    pub(crate) fn start_kvrocks(cache_mib: u64, setup: &Setup) -> Result<Self> {
+        let port = free_port()?;
+        let dir = setup.dir.join(format!("kvrocks-{port}"));
+        let mut command = Command::new("kvrocks");
+        command
+            .args(["--bind", "127.0.0.1", "--port", &port.to_string()])
+            .args(["--rocksdb.compression", "no"])
+            .args(["--rocksdb.block_cache_size", &cache_mib.to_string()])
+            .arg("--dir")
+            .arg(&dir)
+            .envs(setup.environment.clone())
+            .stdin(Stdio::null())
+            .stdout(Stdio::null());
+        Redis::run(command, port, dir)
+    }
+
+    pub(crate) fn restart_with(&mut self, flags: &[&str]) -> Result<()> {
+        self.command.args(flags);
+        self.crash().map(drop)
+    }
+
+    fn run(mut command: Command, port: u16, dir: PathBuf) -> Result<Self> {
         let mut redis = Redis {
             process: Process::start(&mut command)?,
             command,
