@@ -153,6 +153,11 @@ impl Author {
             "10000",
         ];
         let reply = client.try_call(&request).ok();
+        // An injected read error ends the node, and this reply may get out first. The last query has
+        // no such excuse, since it must be answered.
+        if !wants_all && reply == Some(Reply::error("ERR internal error")) {
+            return Ok(Some(Fate::NotDone));
+        }
         let Some(Reply::Array(items)) = &reply else {
             return fate(&query, reply.as_ref());
         };

@@ -198,9 +198,13 @@ fn leave_a_tail(cluster: &mut Cluster) -> usize {
     cluster.nodes[one].kill();
     cluster.nodes[other].kill();
     let last = cluster.nodes[n].info_number("raft_last_log_index");
-    held.send(&["SET", "nobody", "knows"]).unwrap();
+    let value = format!("unreplicated after {last}");
+    held.send(&["SET", "nobody", &value]).unwrap();
+    // Raft counts an entry before the log has written it.
     until("the leader appends alone", || {
-        cluster.nodes[n].info_number("raft_last_log_index") > last
+        let files = std::fs::read_dir(cluster.nodes[n].dir.join("groups/0/log/chunks")).unwrap();
+        let mut contents = files.filter_map(|file| std::fs::read(file.ok()?.path()).ok());
+        contents.any(|bytes| String::from_utf8_lossy(&bytes).contains(&value))
     });
     cluster.nodes[n].kill();
     for n in [one, other] {
