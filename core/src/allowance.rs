@@ -108,6 +108,26 @@ pub fn within<T>(
         .ok_or(Stopped)
 }
 
+/// Runs a read whose result is not needed, and stops it if it takes much memory.
+pub(crate) fn as_trial(read: impl FnOnce()) {
+    struct Small;
+
+    impl Allowance for Small {
+        fn allows(&self, bytes: usize) -> bool {
+            bytes <= 1 << 20
+        }
+
+        fn limit_time(&self, _: Duration) {}
+    }
+
+    let _ = within(Arc::new(Small), 0, read);
+}
+
+/// Whether this thread may wait for the engine.
+pub(crate) fn may_wait() -> bool {
+    matches!(PHASE.get(), Phase::Off | Phase::Running)
+}
+
 /// Runs a read that is stopped at its first miss in the table.
 pub fn from_table<T>(read: impl FnOnce() -> T) -> Result<T, Stopped> {
     let _ending = Ending;

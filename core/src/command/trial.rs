@@ -1,29 +1,13 @@
 //! Finds what a command will read, by running it on an earlier state and discarding all that it does.
 
-use std::sync::Arc;
-use std::time::Duration;
-
 use super::{Call, Flags, Spec, run_write};
-use crate::allowance::{self, Allowance};
 use crate::keyspace::{Databases, Db, Failure, Txn, View};
 use crate::level::FEATURE_LEVEL;
 use crate::search::catalog::Catalog;
 use crate::storage::FetchingRead;
 
-/// The limits of one trial. A longer command finds only its first pages in memory.
-const GETS_MAX: usize = 2048;
-const MEMORY_BYTES_MAX: usize = 1 << 20;
+/// A longer request gets no trial.
 const REQUEST_BYTES_MAX: usize = 64 << 10;
-
-struct Small;
-
-impl Allowance for Small {
-    fn allows(&self, bytes: usize) -> bool {
-        bytes <= MEMORY_BYTES_MAX
-    }
-
-    fn limit_time(&self, _: Duration) {}
-}
 
 /// Reads the record of `key`, and returns whether a command on it may also need pages.
 pub fn leads_to_pages(view: &View<'_>, key: &[u8]) -> Result<bool, Failure> {
@@ -45,13 +29,10 @@ pub fn run(
     spec: &Spec,
     args: &[&[u8]],
 ) {
-    read.allow_gets(GETS_MAX);
     let mut txn = Txn::begin(read, databases, index, time_ms);
     txn.begin_entry(index + 1, time_ms, 0);
     txn.set_level(FEATURE_LEVEL);
     txn.select(db);
     // A real failure recurs when the command runs.
-    drop(allowance::within(Arc::new(Small), 0, || {
-        run_write(spec, &Call::new(args, 0), &mut txn)
-    }));
+    read.bounded(|| drop(run_write(spec, &Call::new(args, 0), &mut txn)));
 }

@@ -2,7 +2,9 @@
 
 use super::collection::Edit;
 use super::txn::ChangedPages;
-use crate::storage::{Flow, KeyCount, Memtable, Range, Read, Result, SharedValue, ShortKey, Stack};
+use crate::storage::{
+    AheadStep, Fetched, Flow, KeyCount, Memtable, Range, Read, Result, SharedValue, ShortKey, Stack,
+};
 
 /// A base, optionally overlaid with a transaction's changes.
 ///
@@ -51,6 +53,14 @@ impl Read for Source<'_> {
 
     fn get(&self, key: &[u8], out: &mut dyn FnMut(&[u8])) -> Result<bool> {
         self.stack.get(key, out)
+    }
+
+    fn can_read_ahead(&self) -> bool {
+        self.stack.can_read_ahead()
+    }
+
+    fn read_ahead(&self, count: usize, step: AheadStep<'_>) -> Vec<Fetched> {
+        self.stack.read_ahead(count, step)
     }
 
     fn share(&self, key: &[u8]) -> Option<SharedValue> {

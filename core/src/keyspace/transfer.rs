@@ -57,6 +57,7 @@ impl std::ops::AddAssign for Size {
 /// Finds the longest start of a range that costs at most a budget, or else its first slot.
 ///
 /// It takes several passes in the order of the slots, each of which shortens the range for the next.
+/// They overlap their reads, and leave the range in the caches for the copy, which holds its writers.
 pub(crate) struct Survey {
     range: SlotRange,
     budget: u64,
@@ -93,11 +94,16 @@ impl Survey {
     pub(crate) fn finish(mut self, view: &View<'_>) -> Result<(SlotRange, Size), Failure> {
         for view in view.databases_in_use()? {
             self.this_pass = Size::default();
-            let [from, to] = bounds(self.range);
+            let ([from, to], mut paged) = (bounds(self.range), Vec::new());
             view.stored_records(from, to, &mut |place, key, header, payload| {
                 let bytes = (key.len() + payload.len()) as u64 + header.page_bytes;
+                if header.layout.pages.is_some() && self.this_pass.cost() < self.budget {
+                    paged.push(key.to_vec());
+                }
                 self.add(place.slot(), Size { keys: 1, bytes })
             })?;
+            view.reading_ahead(&paged, |view, key| view.warm_pages(key))
+                .for_each(drop);
         }
         let (mut range, mut total) = (self.range, Size::default());
         for (&slot, &size) in self.sizes.range(range.slots()) {

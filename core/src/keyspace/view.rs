@@ -1,5 +1,6 @@
 //! Reads of the keyspace.
 
+mod ahead;
 mod count;
 mod expiry;
 mod scan;

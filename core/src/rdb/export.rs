@@ -29,7 +29,7 @@ pub(super) const END: u8 = 255;
 
 /// A step of a scan ends when the names of its collections take this much memory. A long step lets the
 /// store overlap its reads.
-const STEP_NAME_BYTES: usize = 16 << 10;
+const STEP_NAME_BYTES: usize = 128 << 10;
 
 const BUFFER_BYTES: usize = 256 << 10;
 
@@ -281,8 +281,10 @@ fn for_each_key(
             }
         })?;
         result?;
-        for (key, expires_at_ms) in deferred {
-            visit(&key, expires_at_ms, None)?;
+        for (key, expires_at_ms) in
+            view.reading_ahead(&deferred, |view, (key, _)| view.warm_pages(key))
+        {
+            visit(key, *expires_at_ms, None)?;
         }
         if cursor == 0 {
             return Ok(());

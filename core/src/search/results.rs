@@ -65,10 +65,9 @@ pub(crate) fn search(
         }
     };
     let mut rows = Vec::new();
-    for ranked in best(&searcher, request, &hits, wanted)?
-        .into_iter()
-        .skip(request.offset)
-    {
+    let best = best(&searcher, request, &hits, wanted)?;
+    let page = best.get(request.offset..).unwrap_or_default();
+    for ranked in searcher.reading_ahead(page, |ranked| ranked.hit.number, request.has_content) {
         rows.push(load(&searcher, request, ranked)?);
     }
     Ok(reply(total, rows, protocol))
@@ -112,7 +111,7 @@ fn best(
         .and_then(|name| searcher.schema.find(name))
         .filter(|_| !is_distance)
     {
-        Some(field) => searcher.summaries(hits, |hit, summary: Summary<'_>| {
+        Some(field) => searcher.summaries(hits, false, |hit, summary: Summary<'_>| {
             offer(Ranked {
                 hit,
                 value: searcher.sort_value(hit.number, &summary, field)?,
@@ -151,7 +150,7 @@ fn compare(request: &SearchRequest, left: &Ranked, right: &Ranked) -> Ordering {
 fn load(
     searcher: &Searcher<'_>,
     request: &SearchRequest,
-    ranked: Ranked,
+    ranked: &Ranked,
 ) -> Result<ResultRow, SearchError> {
     searcher.spend_on_document()?;
     let key = searcher.index.key_of(ranked.hit.number)?;
@@ -164,14 +163,13 @@ fn load(
             &searcher.content(&key)?,
         )?);
     }
-    let sort_key =
-        request
-            .has_sort_keys
-            .then(|| match ranked.value.filter(|_| request.sort.is_some()) {
-                Some(SortValue::Number(value)) => Reply::bulk(format!("#{}", number::text(value))),
-                Some(SortValue::Text(text)) => Reply::bulk([b"$", &text[..]].concat()),
-                None => Reply::Null,
-            });
+    let sort_key = request.has_sort_keys.then(|| {
+        match ranked.value.as_ref().filter(|_| request.sort.is_some()) {
+            Some(SortValue::Number(value)) => Reply::bulk(format!("#{}", number::text(*value))),
+            Some(SortValue::Text(text)) => Reply::bulk([b"$", &text[..]].concat()),
+            None => Reply::Null,
+        }
+    });
     let field_bytes = fields
         .iter()
         .flatten()

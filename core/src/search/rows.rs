@@ -30,7 +30,7 @@ pub(crate) fn aggregate(
     let searcher = &Searcher::new(view, definition, budget, scorer)?.stemming_in(request.language);
     let hits = searcher.matches(&request.query, None)?;
     let mut pipeline = request.start(budget.room());
-    searcher.summaries(&hits, |hit, summary| {
+    searcher.summaries(&hits, true, |hit, summary| {
         searcher.spend_on_document()?;
         let (key, content) = (summary.key, None);
         Ok(pipeline.push(&mut Matched {

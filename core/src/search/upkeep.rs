@@ -7,7 +7,7 @@ use super::catalog::{Catalog, Definition, Status};
 use super::content::Content;
 use super::document::{Document, Effort};
 use super::index::{IDS, Index};
-use crate::keyspace::{Failure, Txn, View};
+use crate::keyspace::{Failure, RecordMeta, Txn, View};
 use crate::work::uncounted;
 
 /// The work of passing a record in a scan. A unit takes about a quarter of a microsecond.
@@ -205,7 +205,7 @@ pub(super) fn fill(txn: &mut Txn<'_>, definition: &mut Definition) -> Result<(),
     }
     let view = txn.view().timeless();
     let (mut index, mut work) = (Index::open(&view, definition.number)?, 0);
-    let mut cursor = Some(index.counters.fill_cursor);
+    let (mut cursor, mut is_warm) = (Some(index.counters.fill_cursor), false);
     while let Some(from) = cursor.filter(|_| work < STEP_WORK) {
         let (schema, mut keys) = (&definition.schema, Vec::new());
         cursor = view.records_from(from, |key, kind, bytes| {
@@ -213,16 +213,29 @@ pub(super) fn fill(txn: &mut Txn<'_>, definition: &mut Definition) -> Result<(),
             keys.extend((kind == schema.kind && schema.covers(key)).then(|| key.to_vec()));
             work < STEP_WORK && keys.len() < DOCUMENTS_PER_ROUND
         })?;
+        if let Some(next) = cursor.filter(|_| !is_warm && work < STEP_WORK && view.can_read_ahead())
+        {
+            is_warm = true;
+            uncounted(|| warm_records(&view, next))?;
+        }
+        let trial = |view: &View<'_>, key: &Vec<u8>| {
+            reconcile_key(
+                &mut Index::open(view, definition.number)?,
+                definition,
+                view,
+                key,
+            )
+        };
         let mut last_cursor = None;
-        for key in keys {
-            let at = View::cursor_of(&key);
+        for key in view.reading_ahead(&keys, trial) {
+            let at = View::cursor_of(key);
             // Long documents can use up the step within a round.
             if work >= STEP_WORK && last_cursor.is_some_and(|last| last != at) {
                 cursor = Some(at);
                 break;
             }
             last_cursor = Some(at);
-            work += uncounted(|| reconcile_key(&mut index, definition, &view, &key))?;
+            work += uncounted(|| reconcile_key(&mut index, definition, &view, key))?;
         }
     }
     index.counters.fill_cursor = cursor.unwrap_or(0);
@@ -230,6 +243,17 @@ pub(super) fn fill(txn: &mut Txn<'_>, definition: &mut Definition) -> Result<(),
     txn.save_index(definition.number, index.finish());
     txn.count_indexing(work);
     Ok(())
+}
+
+/// Brings the next records into the engine's cache. The scan of a round is too short to overlap its reads.
+fn warm_records(view: &View<'_>, cursor: u64) -> Result<(), Failure> {
+    const BYTES: usize = 1 << 20;
+    let mut total = 0;
+    let passed = view.records_from(cursor, |key, _, bytes| {
+        total += key.len() + bytes + size_of::<RecordMeta>();
+        total < BYTES
+    });
+    passed.map(drop)
 }
 
 /// Takes one step of deleting the documents of a dropped index. Returns whether any are left.
@@ -244,6 +268,9 @@ pub(super) fn delete_documents(txn: &mut Txn<'_>, number: u64) -> Result<bool, F
         if keys.is_empty() {
             return discard(txn, number).map(|()| false);
         }
+        txn.view()
+            .reading_ahead(&keys, |view, key| view.peek_kind(key))
+            .for_each(drop);
         for key in keys {
             if work >= STEP_WORK {
                 return Ok(true);

@@ -7,8 +7,8 @@ use std::cell::Cell;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;
 
-use super::ReadWaits;
 use super::running_calls::{RunningCall, RunningCalls};
+use super::{Flow, ReadWaits};
 
 /// Each thread times the first of every this many reads of one kind.
 pub const READS_PER_SAMPLE: u64 = 64;
@@ -154,6 +154,28 @@ impl Costs {
             self.waits.note(began_ns, 0);
         }
         Ok(found)
+    }
+
+    /// Makes a scan, and times the steps between its first rows. A seek can be slow without a disk.
+    #[inline]
+    pub(super) fn scan<T>(
+        &self,
+        out: &mut dyn FnMut(&[u8], &[u8]) -> Flow,
+        scan: impl FnOnce(&mut dyn FnMut(&[u8], &[u8]) -> Flow) -> T,
+    ) -> T {
+        const TIMED_STEPS: usize = 64;
+        let (mut steps, mut began_ns) = (0, None);
+        self.track(Call::Scan, |call| {
+            scan(&mut |key, value| {
+                if let Some(began_ns) = began_ns {
+                    self.waits.note_step(steps, began_ns, value.len());
+                    steps += 1;
+                }
+                let flow = call.outside(|| out(key, value));
+                began_ns = (steps < TIMED_STEPS).then(|| self.waits.now_ns());
+                flow
+            })
+        })
     }
 
     /// As [`Self::count`], for a call with callbacks.

@@ -184,7 +184,7 @@ impl Scan {
     /// Adds about `bytes` of entries, or stops at a full filter. Returns whether none is left.
     fn step(&mut self, engine: &dyn Engine, table: &Table, bytes: i64) -> Result<bool> {
         let (from, end, mut ended) = (std::mem::take(&mut self.from), self.bytes + bytes, true);
-        Overlapped(engine).scan(starting_at(&from), &mut |key, value| {
+        Overlapped::of(engine).scan(starting_at(&from), &mut |key, value| {
             if self.bytes >= end || self.filter.is_full() {
                 (self.from, ended) = (key.to_vec(), false);
                 return Flow::Stop;

@@ -27,6 +27,7 @@ mod table;
 pub mod test_engine;
 #[cfg(test)]
 mod tests;
+mod threads;
 
 pub use before_images::KEPT_BYTES_MAX;
 pub use call_stats::{Call, Cost, Costs, READS_PER_SAMPLE, Stopwatch};
@@ -36,16 +37,20 @@ pub use kvd_plugin_api::{Caps, Error, ErrorKind, Feed, Flow, Limits, Mark, Op, R
 pub use memory::MemoryEngine;
 pub use memtable::Memtable;
 pub(crate) use memtable_points::Undo;
-pub use overlap::{ScanThreads, overlap_scans_with};
 pub use plugin::{Calls, Origin, PluginEngine};
 pub use read_waits::ReadWaits;
 pub(crate) use scans::{between, continue_if, scan_map, starting_at};
 pub use stack::Stack;
 pub use store::{Amount, Budget, Counters, FetchingRead, Latest, ReadView, Store};
 pub use table::{CacheCounts, Fetched, SharedValue};
+pub use threads::{ReadThreads, overlap_reads_with};
 
 /// An engine key that usually needs no allocation.
 pub(crate) type ShortKey = smallvec::SmallVec<[u8; 64]>;
+
+/// See [`Read::read_ahead`]. Any of its reads may fail.
+#[doc(hidden)]
+pub type AheadStep<'a> = &'a (dyn Fn(&dyn Read, usize) + Sync);
 
 /// Reads of one ordered keyspace of byte strings.
 ///
@@ -69,6 +74,19 @@ pub trait Read {
     /// A hint that these keys are about to be read or written. It has no visible effect.
     #[doc(hidden)]
     fn prefetch(&self, _keys: &mut dyn Iterator<Item = ShortKey>) {}
+
+    /// Whether a miss waits for a disk, and [`Self::read_ahead`] can overlap such waits.
+    #[doc(hidden)]
+    fn can_read_ahead(&self) -> bool {
+        false
+    }
+
+    /// Tries `step` with each number below `count`, in parallel and on this state or an earlier one.
+    /// What it reads stays in memory with the result. It has no visible effect.
+    #[doc(hidden)]
+    fn read_ahead(&self, _count: usize, _step: AheadStep<'_>) -> Vec<Fetched> {
+        Vec::new()
+    }
 
     /// The value of `key` without a copy, if that is at hand. `None` leaves the answer to `get`.
     #[doc(hidden)]

@@ -4,11 +4,12 @@
 //! Threads read those ranges into buffers, which the caller gets in order. A wrong prediction only
 //! costs time. The scan measures the engine itself, since no client may be reading.
 
-use std::sync::{Mutex, OnceLock};
+use std::sync::OnceLock;
 use std::time::Duration;
 
 use super::read_waits::WAIT_NS_MIN;
-use super::{Flow, Range, Read, Result, Stopwatch, continue_if};
+use super::threads::{self, ReadThreads, ThreadPermit};
+use super::{Engine, Flow, Range, Read, Result, continue_if};
 
 const PIECE_BYTES: usize = 96 << 10;
 const PAGE_BYTES: usize = 4 << 10;
@@ -19,54 +20,59 @@ const PIECE_BYTES_MAX: usize = 3 * PIECE_BYTES;
 /// A quick scan is measured again after this much.
 const DIRECT_BYTES: usize = 32 * PIECE_BYTES;
 
-/// The ranges of a round double between these numbers, so that a scan which ends wastes little.
+/// The first pieces on an engine that is known to be slow. The first two are read alone.
+const SHORT_PIECE_BYTES: usize = PIECE_BYTES / 8;
+
+/// The ranges of a round double from this number on, so that a scan which ends wastes little.
 const RANGES_MIN: usize = 4;
-const RANGES_MAX: usize = 32;
 
-/// Two scans may overlap their reads at once, which bounds their memory and their share of the disk.
-static PERMITS: [Mutex<()>; 2] = [const { Mutex::new(()) }; 2];
+/// The ranges of a round after one in which clients have read more than this many keys from the engine.
+const YIELDING_RANGES: usize = 12;
 
-/// What a process lends to its scans.
-pub struct ScanThreads {
-    pub stopwatch: Stopwatch,
-    /// Calls the function with each number below the first argument, at once.
-    pub each: fn(usize, &(dyn Fn(usize) + Sync)),
+/// A scan is many calls, so a change of the contents may show in some ranges only.
+#[derive(Clone, Copy)]
+pub(super) struct Overlapped<'a> {
+    pub(super) rows: &'a (dyn Read + Sync),
+    pub(super) is_slow: bool,
+    /// Counts the reads that a scan yields to.
+    pub(super) others_reads: &'a (dyn Fn() -> u64 + Sync),
 }
 
-static THREADS: OnceLock<ScanThreads> = OnceLock::new();
-
-/// Without this call, a scan has one read in flight.
-pub fn overlap_scans_with(threads: ScanThreads) {
-    THREADS.get_or_init(|| threads);
+impl<'a> Overlapped<'a> {
+    /// For apply, which clients wait for, so it yields to nothing.
+    pub(super) fn of(engine: &'a dyn Engine) -> Self {
+        Overlapped {
+            rows: engine,
+            is_slow: engine.is_slow(),
+            others_reads: &|| 0,
+        }
+    }
 }
-
-/// The contents must not change during a scan, which is many calls.
-pub(super) struct Overlapped<'a>(pub(super) &'a (dyn Read + Sync));
 
 type Visitor<'a> = &'a mut dyn FnMut(&[u8], &[u8]) -> Flow;
 
 impl Read for Overlapped<'_> {
     fn get(&self, key: &[u8], out: &mut dyn FnMut(&[u8])) -> Result<bool> {
-        self.0.get(key, out)
+        self.rows.get(key, out)
     }
 
     fn scan(&self, range: Range<'_>, out: Visitor<'_>) -> Result<()> {
-        match THREADS.get().filter(|_| !range.reverse) {
+        match threads::lent().filter(|_| !range.reverse) {
             Some(threads) => Scan {
-                engine: self.0,
+                engine: *self,
                 threads,
                 range,
             }
             .run(out),
-            None => self.0.scan(range, out),
+            None => self.rows.scan(range, out),
         }
     }
 }
 
 /// Its methods return the key to go on from, or `None` at the end.
 struct Scan<'a> {
-    engine: &'a (dyn Read + Sync),
-    threads: &'a ScanThreads,
+    engine: Overlapped<'a>,
+    threads: &'a ReadThreads,
     range: Range<'a>,
 }
 
@@ -82,19 +88,25 @@ struct Piece {
 
 impl Scan<'_> {
     fn run(&self, out: Visitor<'_>) -> Result<()> {
-        let mut next = self.pass_directly(self.range.from, PIECE_BYTES, out)?;
+        let mut bytes = if self.engine.is_slow {
+            SHORT_PIECE_BYTES
+        } else {
+            PIECE_BYTES
+        };
+        let mut next = self.pass_directly(self.range.from, bytes, out)?;
         while let Some(first) = next {
-            let probe = self.read(&first, self.range.to, PIECE_BYTES)?;
+            let probe = self.read(&first, self.range.to, bytes)?;
             let (true, Some(rest)) = (probe.show(out), &probe.rest) else {
                 break;
             };
-            // A command's panic is contained, and must not cost a permit.
-            PERMITS.iter().for_each(Mutex::clear_poison);
-            let free = || PERMITS.iter().find_map(|permit| permit.try_lock().ok());
-            next = match probe.has_waited().then(free).flatten() {
-                Some(_permit) => self.pass_in_rounds(&first, rest, out)?,
-                None => self.pass_directly(rest, DIRECT_BYTES, out)?,
+            next = if probe.has_waited() {
+                self.pass_in_rounds(&first, rest, PIECE_BYTES / bytes, out)?
+            } else if bytes < PIECE_BYTES {
+                probe.rest
+            } else {
+                self.pass_directly(rest, DIRECT_BYTES, out)?
             };
+            bytes = PIECE_BYTES.min(2 * bytes);
         }
         Ok(())
     }
@@ -107,6 +119,7 @@ impl Scan<'_> {
     ) -> Result<Option<Vec<u8>>> {
         let (mut bytes, mut next) = (0, None);
         self.engine
+            .rows
             .scan(Range { from, ..self.range }, &mut |key, value| {
                 bytes += key.len() + value.len();
                 let flow = out(key, value);
@@ -120,29 +133,32 @@ impl Scan<'_> {
         Ok(next)
     }
 
-    /// Goes on from `rest` for as long as the keys are about as dense as between `first` and it.
+    /// Goes on from `rest` for as long as the keys are about as dense as between `first` and it. A range
+    /// grows to `stride_max` times that distance.
     fn pass_in_rounds(
         &self,
         first: &[u8],
         rest: &[u8],
+        stride_max: usize,
         out: Visitor<'_>,
     ) -> Result<Option<Vec<u8>>> {
         let is_inside = |key: &Vec<u8>| self.range.to.is_none_or(|to| &key[..] < to);
         let mut predicted = continuation(first, rest).take_while(is_inside);
-        let (mut from, mut ranges) = (rest.to_vec(), RANGES_MIN);
-        loop {
-            let bounds: Vec<_> = [from]
-                .into_iter()
-                .chain(predicted.by_ref().take(ranges))
-                .collect();
+        let (mut from, mut ranges, mut stride) = (rest.to_vec(), RANGES_MIN, 1);
+        while let Some(permit) = ThreadPermit::up_to(ranges) {
+            let others_before = (self.engine.others_reads)();
+            let ends = predicted
+                .by_ref()
+                .skip(stride - 1)
+                .step_by(stride)
+                .take(permit.0);
+            let bounds: Vec<_> = [from].into_iter().chain(ends).collect();
             let pieces: Vec<_> = bounds[1..].iter().map(|_| OnceLock::new()).collect();
-            (self.threads.each)(pieces.len(), &|n| {
-                pieces[n]
-                    .get_or_init(|| self.read(&bounds[n], Some(&bounds[n + 1]), PIECE_BYTES_MAX));
-            });
+            let read = |n: usize| self.read(&bounds[n], Some(&bounds[n + 1]), PIECE_BYTES_MAX);
+            (self.threads.each)(pieces.len(), &|n| _ = pieces[n].get_or_init(|| read(n)));
             let mut useful = 0;
-            for piece in pieces {
-                let piece = piece.into_inner().expect("each range was read")?;
+            for (n, piece) in pieces.into_iter().enumerate() {
+                let piece = piece.into_inner().unwrap_or_else(|| read(n))?;
                 if !piece.show(out) {
                     return Ok(None);
                 }
@@ -152,11 +168,21 @@ impl Scan<'_> {
                 useful += usize::from(piece.has_waited());
             }
             from = bounds[bounds.len() - 1].clone();
-            if useful < ranges / 2 {
-                return Ok(Some(from));
+            if useful < permit.0 / 2 {
+                break;
             }
-            ranges = (2 * ranges).min(RANGES_MAX);
+            let yields = (self.engine.others_reads)() - others_before > YIELDING_RANGES as u64;
+            let ranges_max = if yields {
+                YIELDING_RANGES
+            } else {
+                threads::OWN_MAX
+            };
+            if ranges >= ranges_max {
+                stride = stride_max.min(2 * stride);
+            }
+            ranges = ranges_max.min(2 * ranges);
         }
+        Ok(Some(from))
     }
 
     fn read(&self, from: &[u8], to: Option<&[u8]>, bytes_max: usize) -> Result<Piece> {
@@ -164,7 +190,7 @@ impl Scan<'_> {
         if to.is_some_and(|to| to <= from) {
             return Ok(piece);
         }
-        self.engine.scan(
+        self.engine.rows.scan(
             Range {
                 from,
                 to,
@@ -227,18 +253,18 @@ mod tests {
     use rand::{RngExt as _, SeedableRng as _};
 
     use super::*;
-    use crate::storage::{Engine as _, Mark, MemoryEngine, Op, between};
+    use crate::storage::{Mark, MemoryEngine, Op, between};
 
     thread_local! {
         static SECONDS: Cell<u64> = const { Cell::new(0) };
         static WIDEST: Cell<usize> = const { Cell::new(0) };
     }
 
-    const SLOW: ScanThreads = ScanThreads {
+    const SLOW: ReadThreads = ReadThreads {
         stopwatch: || Duration::from_secs(SECONDS.replace(SECONDS.get() + 1)),
         each: |count, read| {
             WIDEST.set(WIDEST.get().max(count));
-            (0..count).rev().for_each(read);
+            (1..count).rev().for_each(read);
         },
     };
 
@@ -273,27 +299,44 @@ mod tests {
             (all, 999),
             (between(b"a1", b"az"), 9999),
         ] {
-            let [plain, overlapped] = [false, true].map(|overlaps| {
-                let mut rows = Vec::new();
-                let out = &mut |key: &[u8], value: &[u8]| {
-                    rows.push((key.to_vec(), value[0], value.len()));
-                    continue_if(rows.len() < count)
-                };
-                let scan = Scan {
-                    engine: &engine,
-                    threads: &SLOW,
-                    range,
-                };
-                if overlaps {
-                    scan.run(out)
-                } else {
-                    engine.scan(range, out)
-                }
-                .unwrap();
-                rows
-            });
-            assert!(plain == overlapped, "{count}");
+            let scanned =
+                [(false, false), (true, false), (true, true)].map(|(overlaps, is_slow)| {
+                    let mut rows = Vec::new();
+                    let out = &mut |key: &[u8], value: &[u8]| {
+                        rows.push((key.to_vec(), value[0], value.len()));
+                        continue_if(rows.len() < count)
+                    };
+                    let scan = Scan {
+                        engine: Overlapped {
+                            is_slow,
+                            ..Overlapped::of(&engine)
+                        },
+                        threads: &SLOW,
+                        range,
+                    };
+                    if overlaps {
+                        scan.run(out)
+                    } else {
+                        engine.scan(range, out)
+                    }
+                    .unwrap();
+                    rows
+                });
+            assert!(scanned.iter().all(|rows| *rows == scanned[0]), "{count}");
         }
-        assert_eq!(WIDEST.get(), RANGES_MAX);
+        assert_eq!(WIDEST.take(), threads::OWN_MAX);
+        let others_reads = &|| 1000 * SECONDS.get();
+        let engine = Overlapped {
+            others_reads,
+            ..Overlapped::of(&engine)
+        };
+        Scan {
+            engine,
+            threads: &SLOW,
+            range: all,
+        }
+        .run(&mut |_, _| Flow::Continue)
+        .unwrap();
+        assert_eq!(WIDEST.get(), YIELDING_RANGES);
     }
 }

@@ -103,10 +103,7 @@ impl Read for PluginEngine {
     }
 
     fn scan(&self, range: Range<'_>, out: &mut dyn FnMut(&[u8], &[u8]) -> Flow) -> Result<()> {
-        self.costs.track(Call::Scan, |call| {
-            self.engine
-                .scan(range, &mut |key, value| call.outside(|| out(key, value)))
-        })
+        self.costs.scan(out, |out| self.engine.scan(range, out))
     }
 }
 
@@ -230,10 +227,7 @@ impl Read for PluginView {
     }
 
     fn scan(&self, range: Range<'_>, out: &mut dyn FnMut(&[u8], &[u8]) -> Flow) -> Result<()> {
-        self.costs.track(Call::Scan, |call| {
-            self.view
-                .scan(range, &mut |key, value| call.outside(|| out(key, value)))
-        })
+        self.costs.scan(out, |out| self.view.scan(range, out))
     }
 }
 

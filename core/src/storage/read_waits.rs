@@ -1,4 +1,4 @@
-//! Measures whether an engine's point reads wait for a disk.
+//! Measures whether an engine's reads wait for a disk.
 //!
 //! A read from the page cache is cheaper than a change of thread. Reads are therefore overlapped only
 //! while they are *slow*.
@@ -68,6 +68,14 @@ impl ReadWaits {
             if average_ns > limit_ns {
                 follow(&self.wait_ns, took_ns.min(WAIT_NS_MAX));
             }
+        }
+    }
+
+    /// The same for the step with this number in a scan. Only about one in a page counts as quick.
+    pub(super) fn note_step(&self, step: usize, began_ns: u64, bytes: usize) {
+        const PAGE_ROWS: usize = 16;
+        if step.is_multiple_of(PAGE_ROWS) || self.now_ns() > began_ns + WAIT_NS_MIN {
+            self.note(began_ns, bytes);
         }
     }
 

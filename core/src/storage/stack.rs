@@ -3,7 +3,9 @@
 use bytes::Bytes;
 
 use super::runs::Keys;
-use super::{Flow, KeyCount, Memtable, Range, Read, Result, SharedValue, ShortKey};
+use super::{
+    AheadStep, Fetched, Flow, KeyCount, Memtable, Range, Read, Result, SharedValue, ShortKey,
+};
 
 /// How many entries of the base a range tombstone may hide in a row before the scan seeks past it.
 const HIDDEN_RUN_MAX: u32 = 16;
@@ -47,6 +49,14 @@ impl<L: AsRef<Memtable>> Read for Stack<'_, L> {
 
     fn prefetch(&self, keys: &mut dyn Iterator<Item = ShortKey>) {
         self.base.prefetch(keys);
+    }
+
+    fn can_read_ahead(&self) -> bool {
+        self.base.can_read_ahead()
+    }
+
+    fn read_ahead(&self, count: usize, step: AheadStep<'_>) -> Vec<Fetched> {
+        self.base.read_ahead(count, step)
     }
 
     fn share(&self, key: &[u8]) -> Option<SharedValue> {

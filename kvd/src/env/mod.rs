@@ -38,7 +38,7 @@ pub use self::tasks::{NodeScope, in_scope, spawn, spawn_on};
 #[doc(hidden)]
 pub use self::unix::SocketFile;
 pub(crate) use self::watch::Watched;
-pub use self::workers::{Queue, SCAN_THREADS, Threads, Worker};
+pub use self::workers::{Queue, READ_THREADS, Threads, Worker};
 
 /// A boxed future, so that the traits stay object-safe.
 pub type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;

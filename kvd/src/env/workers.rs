@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 use std::sync::{Arc, Condvar, Mutex};
 
 use kvd_core::lock::Locked as _;
-use kvd_core::storage::ScanThreads;
+use kvd_core::storage::ReadThreads;
 use tokio::sync::oneshot;
 
 use super::{Wake, Workers};
@@ -177,17 +177,15 @@ impl Workers for Threads {
     }
 }
 
-/// Real threads for the scans of a slow engine. Each lives for tens of reads.
+/// Real threads for the reads of a slow engine. They borrow from their caller, so none is kept.
 #[doc(hidden)]
-pub const SCAN_THREADS: ScanThreads = ScanThreads {
+pub const READ_THREADS: ReadThreads = ReadThreads {
     stopwatch: super::stopwatch,
     each: |count, read| {
         std::thread::scope(|scope| {
             for n in 0..count {
-                let thread = std::thread::Builder::new().name("kvd-scan".to_owned());
-                if thread.spawn_scoped(scope, move || read(n)).is_err() {
-                    read(n);
-                }
+                let thread = std::thread::Builder::new().name("kvd-ahead".to_owned());
+                drop(thread.spawn_scoped(scope, move || read(n)));
             }
         });
     },

@@ -3,6 +3,7 @@
 //! A page is searched where the table holds it, and copied only for a change.
 
 use std::borrow::Cow;
+use std::cell::Cell;
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
 use std::hint::black_box;
@@ -13,7 +14,7 @@ use bytes::Bytes;
 use super::page::{self, Field, INLINE_BYTES_MAX, PREFIX_BYTES, damaged};
 use crate::keyspace::source::Source;
 use crate::keyspace::{Failure, encoding};
-use crate::storage::{Read, SharedValue};
+use crate::storage::{Fetched, Read, SharedValue};
 use crate::work::Work;
 
 /// The size of a full overflow page. With its key it stays below a power of two.
@@ -76,6 +77,8 @@ pub(super) struct Pager<'a> {
     pub(super) dirty: DirtyPages,
     /// Pages from this number on have never been stored.
     first_new: u64,
+    /// A long field has been read, so a scan will probably need more of them.
+    pub(super) reads_overflow: Cell<bool>,
 }
 
 impl<'a> Pager<'a> {
@@ -87,6 +90,7 @@ impl<'a> Pager<'a> {
             bytes,
             dirty: BTreeMap::new(),
             first_new: next,
+            reads_overflow: false.into(),
         }
     }
 
@@ -125,6 +129,14 @@ impl<'a> Pager<'a> {
             let mut keys = numbers.map(|number| encoding::page_key(id, number)[..].into());
             self.source.prefetch(&mut keys);
         }
+    }
+
+    /// Reads these pages in parallel, and keeps them in memory with the result.
+    pub(super) fn read_ahead(&self, numbers: &[u64]) -> Vec<Fetched> {
+        let Some(id) = self.id else { return Vec::new() };
+        self.source.read_ahead(numbers.len(), &|read, n| {
+            drop(read.get(&encoding::page_key(id, numbers[n]), &mut |_| {}));
+        })
     }
 
     /// Reads a child of `parent`.
@@ -256,6 +268,7 @@ impl<'a> Pager<'a> {
     }
 
     fn read_overflow(&self, field: Field<'_>) -> Result<Vec<u8>, Failure> {
+        self.reads_overflow.set(true);
         let mut bytes = field.inline.to_vec();
         for number in overflow_pages(field) {
             bytes.extend_from_slice(&self.read(number)?);

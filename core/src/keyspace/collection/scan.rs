@@ -10,7 +10,7 @@ use super::pager::{Page, Pager};
 use super::search::Target;
 use super::{Collection, Entry, Tree};
 use crate::keyspace::Failure;
-use crate::storage::SharedValue;
+use crate::storage::{Fetched, Read as _, SharedValue};
 use crate::work::Work;
 
 /// A scan of a tree. [`Self::next_row`] lends each entry, and the iterator copies it.
@@ -28,6 +28,18 @@ pub(crate) struct Entries<'c> {
     left_in_leaf: u64,
     /// The caller reads the long values of most entries.
     prefetches: bool,
+    /// Only on a slow engine.
+    ahead: Option<Box<Ahead>>,
+}
+
+/// The pages that a scan has read ahead.
+#[derive(Default)]
+struct Ahead {
+    /// It reads as many leaves ahead as it has passed, since its caller may stop at any row.
+    passed: usize,
+    left: usize,
+    leaves: Vec<Fetched>,
+    overflow: Vec<Fetched>,
 }
 
 /// A page with the cells that a scan has yet to visit.
@@ -67,6 +79,7 @@ impl Collection<'_> {
             leaf: Cursor::default(),
             left_in_leaf: 0,
             prefetches: false,
+            ahead: None,
         }
     }
 }
@@ -111,11 +124,48 @@ impl<'c> Entries<'c> {
         }
         let reverse = self.reverse;
         while self.path.pop_if(|inner| inner.is_done(reverse)).is_some() {}
+        if self.pager.source.can_read_ahead() {
+            self.read_leaves_ahead()?;
+        }
         let parent = self.path.last_mut().ok_or_else(damaged)?;
         let child = parent.advance(reverse)?.child()?;
         let page = self.pager.child(&parent.page, child.page)?;
         let last = child.entries.saturating_sub(1);
         self.descend(page, child.entries, if reverse { last } else { 0 })
+    }
+
+    #[cold]
+    fn read_leaves_ahead(&mut self) -> Result<(), Failure> {
+        let (ahead, parent) = (
+            self.ahead.get_or_insert_default(),
+            self.path.last().ok_or_else(damaged)?,
+        );
+        ahead.passed += 1;
+        ahead.left = ahead.left.saturating_sub(1);
+        if ahead.left > 0 || parent.page[0] > 1 {
+            return Ok(());
+        }
+        let (mut numbers, mut entries) = (Vec::new(), 0);
+        for cell in parent.coming(self.reverse)?.iter().take(ahead.passed + 1) {
+            let child = cell.child()?;
+            numbers.extend((entries < self.left).then_some(child.page));
+            entries += child.entries;
+        }
+        ahead.left = numbers.len();
+        ahead.leaves = self.pager.read_ahead(&numbers);
+        Ok(())
+    }
+
+    #[cold]
+    fn read_overflow_ahead(&mut self) -> Result<(), Failure> {
+        let cells = self
+            .leaf
+            .coming(self.reverse)?
+            .into_iter()
+            .take(self.left_in_leaf as usize);
+        let numbers: Vec<_> = cells.filter_map(|cell| cell.value.overflow).collect();
+        self.ahead.get_or_insert_default().overflow = self.pager.read_ahead(&numbers);
+        Ok(())
     }
 
     /// Extends the path from `page`, which has `entries` below it, to the entry at `rank` in it.
@@ -162,7 +212,11 @@ impl<'c> Entries<'c> {
         };
         self.left_in_leaf = in_leaf.min(self.left);
         Work::Scanned.count(self.left_in_leaf as usize);
-        if self.prefetches {
+        if (self.prefetches || self.pager.reads_overflow.get())
+            && self.pager.source.can_read_ahead()
+        {
+            self.read_overflow_ahead()?;
+        } else if self.prefetches {
             let cells = page::cells(&self.leaf.page)?;
             let coming = cells.iter().skip(rank as usize);
             self.pager
@@ -182,6 +236,21 @@ impl Iterator for Entries<'_> {
 }
 
 impl Cursor<'_> {
+    /// The cells that the scan has yet to visit, in its order.
+    fn coming(&self, reverse: bool) -> Result<Vec<Cell<'_>>, Failure> {
+        if reverse {
+            return self
+                .starts
+                .iter()
+                .rev()
+                .map(|start| Cell::at(&self.page, *start))
+                .collect();
+        }
+        let mut cells = page::cells(&self.page)?;
+        cells.retain(|cell| cell.start >= self.next);
+        Ok(cells)
+    }
+
     fn is_done(&self, reverse: bool) -> bool {
         match reverse {
             true => self.starts.is_empty(),

@@ -12,7 +12,10 @@ use crate::keyspace::{Databases, State, corruption, hash48, record};
 use crate::storage::{Read, between, continue_if};
 
 /// Owner rows read per scan. A scan callback cannot read their pages itself.
-const OWNERS_PER_SCAN: usize = 1024;
+const OWNERS_PER_SCAN: usize = 8192;
+
+/// After this many pages without an owner in a row, a seek is cheaper.
+const GARBAGE_RUN_MAX: usize = 64;
 
 impl Writer<'_> {
     /// Writes all live entries in key order and returns the number of records.
@@ -73,16 +76,39 @@ impl Writer<'_> {
                 return Ok(());
             }
             ids.sort_unstable();
-            for id in ids.into_iter().take(OWNERS_PER_SCAN) {
-                let id = id.ok_or_else(|| corruption("the key of an owner row is too short"))?;
-                next = id + 1;
-                self.range(
-                    read,
-                    &encoding::page_key(id, 0),
-                    &encoding::page_key(next, 0),
-                )?;
+            let ids: Option<Vec<u64>> = ids.into_iter().take(OWNERS_PER_SCAN).collect();
+            let ids = ids.ok_or_else(|| corruption("the key of an owner row is too short"))?;
+            next = ids[ids.len() - 1] + 1;
+            self.pages_of(read, &ids, next)?;
+        }
+    }
+
+    /// One scan passes many collections, so that it can overlap its reads. It seeks past garbage.
+    fn pages_of(&mut self, read: &dyn Read, mut ids: &[u64], end: u64) -> Result<(), StreamError> {
+        let start_of = |id: u64| encoding::page_key(id, 0);
+        while let Some(&first) = ids.first() {
+            let (mut written, mut garbage) = (Ok(()), 0);
+            read.scan(
+                between(&start_of(first), &start_of(end)),
+                &mut |key, page| {
+                    while ids.len() > 1 && key >= &start_of(ids[0] + 1)[..] {
+                        ids = &ids[1..];
+                    }
+                    if key < &start_of(ids[0])[..] {
+                        garbage += 1;
+                    } else {
+                        garbage = 0;
+                        written = self.entry(key, page);
+                    }
+                    continue_if(written.is_ok() && garbage < GARBAGE_RUN_MAX)
+                },
+            )?;
+            written?;
+            if garbage < GARBAGE_RUN_MAX {
+                break;
             }
         }
+        Ok(())
     }
 
     fn range(&mut self, read: &dyn Read, from: &[u8], to: &[u8]) -> Result<u64, StreamError> {

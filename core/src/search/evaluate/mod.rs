@@ -25,7 +25,7 @@ use super::catalog::Definition;
 use super::content::Content;
 use super::document;
 use super::error::SearchError;
-use super::index::{DOCUMENTS, Index, POSTINGS, SortValue, Summary, terms};
+use super::index::{DOCUMENTS, Index, POSTINGS, ROWS_PER_DESCENT, SortValue, Summary, terms};
 use super::query::{Node, Pattern, Query};
 use super::request::Scorer;
 use super::schema::Schema;
@@ -45,6 +45,7 @@ pub(super) struct Searcher<'a> {
     /// Reads documents without counting them as hits of the keyspace.
     documents: View<'a>,
     pub(super) schema: &'a Schema,
+    index_number: u64,
     pub(super) index: Index<'a>,
     pub(super) budget: &'a Budget<'a>,
     expired: Expired,
@@ -72,6 +73,7 @@ impl<'a> Searcher<'a> {
             view,
             documents: view.select(view.db())?,
             schema: &definition.schema,
+            index_number: definition.number,
             expired: Expired::read(view, &index, &definition.schema)?,
             index,
             budget,
@@ -159,22 +161,49 @@ impl<'a> Searcher<'a> {
         Ok(Some((ranks.end - ranks.start, hits)))
     }
 
+    /// Yields `items`, and reads their summaries ahead. With `has_content` it reads their documents too.
+    pub(super) fn reading_ahead<'i, T: Sync>(
+        &self,
+        items: &'i [T],
+        number_of: fn(&T) -> u64,
+        has_content: bool,
+    ) -> impl Iterator<Item = &'i T> {
+        let (index, kind) = (self.index_number, self.schema.kind);
+        self.view.reading_ahead(items, move |view, item| {
+            let key = Index::open(view, index)?.key_of(number_of(item))?;
+            if has_content && let Some(content) = Content::open(view, &key, kind)? {
+                content.load_all()?;
+            }
+            Ok(())
+        })
+    }
+
     /// Lends `visit` each of `hits` with its summary.
     pub(super) fn summaries(
         &self,
         hits: &[Hit],
+        reads_content: bool,
         mut visit: impl FnMut(Hit, Summary<'_>) -> Result<(), SearchError>,
     ) -> Result<(), SearchError> {
         let (all, mut rest) = (
             (DOCUMENTS, &[][..], 0..self.index.len(DOCUMENTS)),
             hits.iter(),
         );
+        // A scan of many summaries reads ahead by itself.
+        let is_sparse = hits.len() as u64 * ROWS_PER_DESCENT < self.index.len(DOCUMENTS);
+        let wanted = if reads_content || is_sparse {
+            hits
+        } else {
+            &[]
+        };
+        let mut ahead = self.reading_ahead(wanted, |hit| hit.number, reads_content);
         self.index.rows_of(
             all,
             Some(hits),
             |hit| hit.number,
             |number, row| {
                 self.budget.spend(8)?;
+                ahead.next();
                 let hit = rest
                     .find(|hit| hit.number == number)
                     .expect("only hits are visited");

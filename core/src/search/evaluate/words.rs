@@ -119,7 +119,7 @@ impl Searcher<'_> {
             return Ok(hits);
         }
         let (definition, mut kept) = (&self.schema.fields[field], Vec::new());
-        self.summaries(&hits, |hit, summary| {
+        self.summaries(&hits, true, |hit, summary| {
             if self.expired.documents.contains(&hit.number) {
                 return Ok(());
             }
@@ -258,7 +258,7 @@ impl Searcher<'_> {
             .collect();
         self.budget
             .keep(2 * unknown.len() * size_of::<(u64, Size)>())?;
-        self.summaries(&unknown, |hit, summary| {
+        self.summaries(&unknown, false, |hit, summary| {
             let (length, top_frequency) = (summary.length as f64, summary.top_frequency as f64);
             sizes.insert(
                 hit.number,

@@ -18,6 +18,7 @@ mod update;
 
 use bytes::Bytes;
 
+pub(super) use self::read::ROWS_PER_DESCENT;
 pub(super) use self::summary::{SortValue, Summary};
 use crate::keyspace::collection::{
     Collection, Edit, Tree, damaged, put_sized, put_varint, sized, varint,

@@ -52,6 +52,8 @@ struct Shared {
     changed: Condvar,
     /// Engine lookups that found nothing since the key filter's last build step.
     absent_lookups: AtomicU64,
+    /// All point reads of the engine.
+    engine_gets: AtomicU64,
 }
 
 /// The writer's published state, and the readers of an engine without views.
@@ -135,6 +137,7 @@ impl Store {
                 state: Mutex::new(state),
                 changed: Condvar::new(),
                 absent_lookups: 0.into(),
+                engine_gets: 0.into(),
             }),
             filters: Mutex::default(),
             kept_bytes_max: KEPT_BYTES_MAX,

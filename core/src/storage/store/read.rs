@@ -3,15 +3,17 @@
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, MutexGuard};
 
+use super::fetch::{self, Pinning};
 use super::pins::{Kind, Pin};
 use super::{Shared, State, Store};
 use crate::allowance::{self, Stopped};
 use crate::storage::before_images::SHORT_GETS;
 use crate::storage::overlap::Overlapped;
 use crate::storage::snapshot::Snapshot;
-use crate::storage::table::{Fetched, Table};
+use crate::storage::table::Fetched;
 use crate::storage::{
-    Engine, EngineView, Error, ErrorKind, Flow, Mark, Range, Read, Result, SharedValue, ShortKey,
+    AheadStep, Engine, EngineView, Error, ErrorKind, Flow, Mark, Range, Read, Result, SharedValue,
+    ShortKey,
 };
 
 /// The versions that a reader may evict to make room.
@@ -39,6 +41,7 @@ impl Store {
         };
         Ok(ReadView {
             shared: self.shared.clone(),
+            engine: self.engine.clone(),
             source: match is_newer {
                 true => Source::Newer(view),
                 false => Source::View(snapshot, view),
@@ -93,11 +96,8 @@ impl Store {
         };
         Ok(ReadView {
             shared: self.shared.clone(),
-            source: Source::Pinned {
-                snapshot,
-                engine: self.engine.clone(),
-                pin,
-            },
+            engine: self.engine.clone(),
+            source: Source::Pinned { snapshot, pin },
         })
     }
 
@@ -119,6 +119,7 @@ impl Shared {
         key: &[u8],
         out: &mut dyn FnMut(&[u8]),
     ) -> Result<bool> {
+        self.engine_gets.fetch_add(1, Ordering::Relaxed);
         let found = engine.get(key, out)?;
         if !found {
             self.absent_lookups.fetch_add(1, Ordering::Relaxed);
@@ -173,7 +174,32 @@ pub struct Latest<'a> {
     snapshot: Arc<Snapshot>,
 }
 
+impl Pinning for Latest<'_> {
+    fn snapshot(&self) -> Option<&Snapshot> {
+        Some(&self.snapshot)
+    }
+
+    #[inline]
+    fn get_pinning(
+        &self,
+        key: &[u8],
+        fetched: Option<&mut Fetched>,
+        out: &mut dyn FnMut(&[u8]),
+    ) -> Result<bool> {
+        let Store { engine, shared, .. } = self.store;
+        shared.get_through(&self.snapshot, &**engine, key, fetched, out)
+    }
+}
+
 impl Read for Latest<'_> {
+    fn can_read_ahead(&self) -> bool {
+        self.store.engine.is_slow() && allowance::may_wait()
+    }
+
+    fn read_ahead(&self, count: usize, step: AheadStep<'_>) -> Vec<Fetched> {
+        fetch::read_ahead(self, count, step)
+    }
+
     fn prefetch(&self, keys: &mut dyn Iterator<Item = ShortKey>) {
         self.snapshot.prefetch(keys);
     }
@@ -183,12 +209,12 @@ impl Read for Latest<'_> {
     }
 
     fn get(&self, key: &[u8], out: &mut dyn FnMut(&[u8])) -> Result<bool> {
-        let Store { engine, shared, .. } = self.store;
-        shared.get_through(&self.snapshot, &**engine, key, None, out)
+        self.get_pinning(key, None, out)
     }
 
     fn scan(&self, range: Range<'_>, out: &mut dyn FnMut(&[u8], &[u8]) -> Flow) -> Result<()> {
-        self.snapshot.scan(&*self.store.engine, range, out)
+        self.snapshot
+            .scan(&Overlapped::of(&*self.store.engine), range, out)
     }
 }
 
@@ -196,6 +222,7 @@ impl Read for Latest<'_> {
 pub struct ReadView {
     shared: Arc<Shared>,
     source: Source,
+    engine: Arc<dyn Engine>,
 }
 
 enum Source {
@@ -204,7 +231,6 @@ enum Source {
     Newer(Box<dyn EngineView>),
     Pinned {
         snapshot: Arc<Snapshot>,
-        engine: Arc<dyn Engine>,
         pin: Pin,
     },
 }
@@ -228,6 +254,14 @@ impl ReadView {
 }
 
 impl Read for ReadView {
+    fn can_read_ahead(&self) -> bool {
+        self.engine.is_slow() && allowance::may_wait()
+    }
+
+    fn read_ahead(&self, count: usize, step: AheadStep<'_>) -> Vec<Fetched> {
+        fetch::read_ahead(self, count, step)
+    }
+
     fn prefetch(&self, keys: &mut dyn Iterator<Item = ShortKey>) {
         if let Some(snapshot) = self.snapshot() {
             snapshot.prefetch(keys);
@@ -247,7 +281,7 @@ impl Read for ReadView {
         if !allowance::is_on() {
             return self.get_unmetered(key, None, out);
         }
-        self.get_metered(key, None, out)
+        self.get_pinning(key, None, out)
     }
 
     fn scan(&self, range: Range<'_>, out: &mut dyn FnMut(&[u8], &[u8]) -> Flow) -> Result<()> {
@@ -272,11 +306,7 @@ impl From<Stopped> for Error {
     }
 }
 
-impl ReadView {
-    pub(super) fn table(&self) -> Option<&Arc<Table>> {
-        self.snapshot().map(|snapshot| &snapshot.table)
-    }
-
+impl Pinning for ReadView {
     fn snapshot(&self) -> Option<&Snapshot> {
         match &self.source {
             Source::View(snapshot, _) | Source::Pinned { snapshot, .. } => Some(snapshot),
@@ -284,7 +314,7 @@ impl ReadView {
         }
     }
 
-    pub(super) fn get_metered(
+    fn get_pinning(
         &self,
         key: &[u8],
         fetched: Option<&mut Fetched>,
@@ -301,7 +331,9 @@ impl ReadView {
         })?;
         Ok(allowed.map(|()| found)?)
     }
+}
 
+impl ReadView {
     #[inline]
     fn get_unmetered(
         &self,
@@ -314,15 +346,11 @@ impl ReadView {
                 .shared
                 .get_through(snapshot, &**view, key, fetched, out),
             Source::Newer(view) => view.get(key, out),
-            Source::Pinned {
-                snapshot,
-                engine,
-                pin,
-            } => {
+            Source::Pinned { snapshot, pin } => {
                 if pin.gets.fetch_add(1, Ordering::Relaxed) == SHORT_GETS {
                     pin.become_long();
                 }
-                let step = pin.step(&**engine)?;
+                let step = pin.step(&*self.engine)?;
                 self.shared.get_through(snapshot, &step, key, fetched, out)
             }
         }
@@ -333,14 +361,16 @@ impl ReadView {
         range: Range<'_>,
         out: &mut dyn FnMut(&[u8], &[u8]) -> Flow,
     ) -> Result<()> {
-        let (snapshot, engine, pin) = match &self.source {
-            Source::View(snapshot, view) => return snapshot.scan(&Overlapped(&**view), range, out),
-            Source::Newer(view) => return Overlapped(&**view).scan(range, out),
-            Source::Pinned {
-                snapshot,
-                engine,
-                pin,
-            } => (snapshot, engine, pin),
+        let others_reads = &|| self.shared.engine_gets.load(Ordering::Relaxed);
+        let overlapped = |rows| Overlapped {
+            rows,
+            others_reads,
+            is_slow: self.engine.is_slow(),
+        };
+        let (snapshot, pin) = match &self.source {
+            Source::View(snapshot, view) => return snapshot.scan(&overlapped(&**view), range, out),
+            Source::Newer(view) => return overlapped(&**view).scan(range, out),
+            Source::Pinned { snapshot, pin } => (snapshot, pin),
         };
         let mut edge: Option<Vec<u8>> = None;
         loop {
@@ -355,7 +385,7 @@ impl ReadView {
                     ..range
                 },
             };
-            let step = pin.step(&**engine)?;
+            let step = pin.step(&*self.engine)?;
             let mut show = |key: &[u8], value: &[u8]| step.show(range.reverse, key, value, out);
             snapshot.scan(&step, rest, &mut show)?;
             let Some(mut last) = step.edge() else {

@@ -33,7 +33,7 @@ use self::failed::{Failed, Result};
 
 fn main() {
     kvd_core::allowance::measure_with(allocator::HEAP);
-    kvd_core::storage::overlap_scans_with(kvd::env::SCAN_THREADS);
+    kvd_core::storage::overlap_reads_with(kvd::env::READ_THREADS);
     let result = cli::parse().and_then(|invocation| match invocation {
         Invocation::Node(node) => run::run(*node),
         Invocation::Command(command) => execute(*command),

@@ -30,7 +30,6 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use derive_new::new;
-use kvd_core::command::{self, Flags};
 use kvd_core::lock::Locked as _;
 use kvd_core::planted;
 use kvd_core::resp::Reply;
@@ -55,8 +54,9 @@ use super::peer::publish::Publisher;
 use super::setup::NodeMetrics;
 use super::time::Timekeeper;
 use crate::access::Access;
-use crate::raft::apply::entries::batch::{logged_row, resets_time};
+use crate::raft::apply::entries::batch::resets_time;
 use crate::raft::apply::entries::outcome::{AppliedBatch, EntryOutcome};
+use crate::raft::apply::fetch::starts_with_blocking;
 use crate::raft::entry::{Group, GroupBuilder, Stamp};
 use crate::raft::{Proposal, ReplySlot, TypeConfig, entry};
 use crate::{env, outcome};
@@ -263,7 +263,6 @@ impl Proposer {
 
     /// On a leader with a slow engine, reads what these batches need, so that no other waits for it.
     async fn fetch(&self, groups: &[Group]) -> Vec<Fetched> {
-        // The attempts for blocked clients are proposed together, and must keep their order.
         let may_wait = |_: &_| !groups.iter().any(starts_with_blocking);
         match self.core.machine.fetcher().filter(may_wait) {
             Some(fetcher) if matches!(self.core.leadership(), Leadership::Mine { .. }) => {
@@ -518,13 +517,6 @@ impl Proposer {
         self.push_back_to_front(held);
         self.wake.notify_one();
     }
-}
-
-fn starts_with_blocking(group: &Group) -> bool {
-    let mut args = Vec::new();
-    let is_blocking = |spec, args| command::unwrapped(spec, args).0.has(Flags::BLOCKING);
-    matches!(group.commands().next_into(&mut args), Ok(true))
-        && logged_row(&args).is_ok_and(|spec| is_blocking(spec, &args))
 }
 
 /// Answers batches that are kept out of the log: they did not happen.

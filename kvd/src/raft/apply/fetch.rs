@@ -13,13 +13,14 @@ use std::time::Duration;
 use derive_new::new;
 use futures_util::future::join_all;
 use kvd_core::allowance;
-use kvd_core::command::{self, Spec, trial};
+use kvd_core::command::{self, Flags, Spec, trial};
 use kvd_core::keyspace::{Databases, Db, View, encoding};
 use kvd_core::storage::{Fetched, FetchingRead, Mark, Store};
 use openraft::EntryPayload;
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
+use super::entries::batch::logged_row;
 use super::entries::executor::expiry_limit;
 use super::position::Position;
 use super::scripts::prepared::SCRIPT_EFFECTS;
@@ -84,7 +85,10 @@ impl Fetcher {
             {
                 time_ms = stamp.time_ms;
                 commands += own.iter().map(Group::len).sum::<usize>();
-                groups.extend(own.into_iter().filter(|_| is_wanted));
+                groups.extend(
+                    own.into_iter()
+                        .filter(|group| is_wanted || starts_with_blocking(group)),
+                );
             }
         }
         if let Some(from_ms) = expiry_floor_ms {
@@ -199,6 +203,14 @@ fn fetch_all<T>(
         .take_while(|_| !(basis.read.is_full() && store.engine().is_slow()));
     let keys = wanted.filter_map(|item| step(&basis, item)).collect();
     Some((basis.read.finish()?, keys))
+}
+
+/// The attempts for blocked clients must keep their order, so a leader fetches for them only at commit.
+pub(crate) fn starts_with_blocking(group: &Group) -> bool {
+    let mut args = Vec::new();
+    let is_blocking = |spec, args| command::unwrapped(spec, args).0.has(Flags::BLOCKING);
+    matches!(group.commands().next_into(&mut args), Ok(true))
+        && logged_row(&args).is_ok_and(|spec| is_blocking(spec, &args))
 }
 
 fn deletion((db, key): Key) -> Group {

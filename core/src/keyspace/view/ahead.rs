@@ -1,0 +1,69 @@
+//! Overlaps the waits of a loop whose items each need a few reads of a slow engine.
+
+use super::View;
+use crate::keyspace::{Failure, encoding};
+use crate::storage::{Read, between, continue_if};
+
+/// The items that are read together double between these numbers, since the loop may end early.
+const WINDOW_MIN: usize = 16;
+const WINDOW_MAX: usize = 256;
+
+/// A scan of a larger collection overlaps its own reads.
+const FIRST_PAGES_BYTES: usize = 16 << 10;
+
+impl<'a> View<'a> {
+    pub(crate) fn can_read_ahead(&self) -> bool {
+        self.source.can_read_ahead()
+    }
+
+    /// Yields `items`, each after a trial has brought what it needs into memory. A trial sees neither
+    /// expiry nor the changes of this view's transaction.
+    pub(crate) fn reading_ahead<'i, T: Sync, R, F>(
+        &self,
+        items: &'i [T],
+        trial: F,
+    ) -> impl Iterator<Item = &'i T> + use<'a, 'i, T, R, F>
+    where
+        F: Fn(&View<'_>, &T) -> Result<R, Failure> + Sync,
+    {
+        let View {
+            source,
+            databases,
+            db,
+            state,
+            level,
+            ..
+        } = *self;
+        let (mut end, mut size, mut pinned) = (0, WINDOW_MIN, Vec::new());
+        items.iter().enumerate().map(move |(at, item)| {
+            if at >= end && source.can_read_ahead() {
+                end = items.len().min(at + size);
+                size = WINDOW_MAX.min(2 * size);
+                pinned.clear();
+                pinned = source.read_ahead(end - at, &|read, n| {
+                    let view = View {
+                        databases,
+                        db,
+                        level,
+                        ..View::with_state(read, state, 0, 0)
+                    };
+                    // A real failure recurs in the loop.
+                    drop(trial(&view, &items[at + n]));
+                });
+            }
+            item
+        })
+    }
+
+    /// Brings the first pages of the collection at `key` into the engine's cache.
+    pub(crate) fn warm_pages(&self, key: &[u8]) -> Result<(), Failure> {
+        if let Some(Some(id)) = self.peek(key, &mut |header, _| header.layout.pages)? {
+            let ([from, to], mut bytes) = ([id, id + 1].map(|id| encoding::page_key(id, 0)), 0);
+            self.source.scan(between(&from, &to), &mut |_, page| {
+                bytes += page.len();
+                continue_if(bytes < FIRST_PAGES_BYTES)
+            })?;
+        }
+        Ok(())
+    }
+}
