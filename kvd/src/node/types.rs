@@ -163,6 +163,11 @@ impl Reading {
         if db == Db::FIRST {
             return self.view();
         }
+        self.among_databases(db)
+    }
+
+    /// The same for a command that asks about all databases, which this reads only once.
+    pub(crate) fn among_databases(&self, db: Db) -> Result<View<'_>, keyspace::Failure> {
         let Contents {
             view, databases, ..
         } = &*self.contents;

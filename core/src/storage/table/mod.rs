@@ -12,6 +12,7 @@ mod prefetch;
 mod retention;
 mod version;
 
+use std::hint::black_box;
 use std::sync::atomic::Ordering::{Relaxed, SeqCst};
 use std::sync::atomic::{AtomicBool, AtomicIsize, AtomicU64, AtomicUsize};
 use std::sync::{Mutex, MutexGuard};
@@ -33,6 +34,9 @@ const SHARDS: usize = 256;
 /// A larger entry stays only while it is dirty, and is then left to the system's page cache. A vector
 /// of 3,072 floats fits: a query reads thousands, which takes several times longer from the engine.
 const CACHED_BYTES_MAX: usize = 13 << 10;
+
+/// A cache that is less than half full also takes what is read, up to this size.
+const ROOMY_CACHED_BYTES_MAX: usize = 256 << 10;
 
 /// A full cache admits one miss in this many, which keeps the hit rate of uniform reads and saves
 /// most copies.
@@ -154,6 +158,14 @@ impl Table {
     pub(super) fn share(&self, key: &[u8], sequence: u64) -> Option<SharedValue> {
         let hash = self.hash(key) as u32;
         let mut shard = self.shard(hash);
+        // The comparison of the key and then a search would wait for each cache line in turn.
+        black_box(
+            shard
+                .newest
+                .iter_hash(spread(hash))
+                .next()
+                .map(Version::touch_page),
+        );
         let version = shard.find(hash, key, sequence)?;
         version.value()?;
         version.set_used();
@@ -178,7 +190,10 @@ impl Table {
     /// the cache needs a trim.
     pub(super) fn cache(&self, hash: u64, key: &[u8], value: &[u8], flushed: u64) -> bool {
         let (hash, bytes_max) = (hash as u32, self.clean_bytes_max.load(Relaxed));
-        if bytes_max == 0 || key.len() + value.len() > CACHED_BYTES_MAX {
+        let bytes = key.len() + value.len();
+        let has_room =
+            || bytes <= ROOMY_CACHED_BYTES_MAX && self.clean_bytes() + bytes < bytes_max / 2;
+        if bytes_max == 0 || bytes > CACHED_BYTES_MAX && !has_room() {
             return false;
         }
         if self.clean_bytes() >= bytes_max {

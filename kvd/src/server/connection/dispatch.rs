@@ -14,7 +14,7 @@ impl Connection {
     /// Performs a session command and returns its reply, if it has one.
     pub(super) async fn perform(&mut self, action: Action) -> Option<Reply> {
         match action {
-            Action::Effect(Effect::Exec) => Some(self.exec().await),
+            Action::Effect(Effect::Exec) => Some(Box::pin(self.exec()).await),
             other => self.perform_single(other).await,
         }
     }

@@ -16,6 +16,7 @@ use super::redirect::{redirect_target, redirected};
 use super::slots::Hold;
 use super::socket::Disconnected;
 use crate::node::ReadLevel;
+use crate::server::handlers::publish;
 use crate::server::replies::OWN_BYTES;
 use crate::server::request::{Args, Ranges, Request};
 use crate::server::session::Transaction;
@@ -184,12 +185,13 @@ impl Connection {
             }
             action => action,
         };
-        self.execute_batch().await?;
-        self.report_running(&request);
-        let started = Instant::now();
+        if !self.batch.order.is_empty() {
+            Box::pin(self.execute_batch()).await?;
+        }
+        let started = self.report_running(&request);
         if self.shared.routing.any() {
             let (requests, hold) = (std::slice::from_ref(&request), &mut Hold::default());
-            if let Err(reply) = self.placer().place_together(requests, hold).await {
+            if let Err(reply) = Box::pin(self.placer().place_together(requests, hold)).await {
                 action = Action::Effect(Effect::Reply(reply));
             }
         }
@@ -197,10 +199,13 @@ impl Connection {
             .session
             .uses_leader(request.spec)
             .then(|| CutOffGuard::new(&self.session, true));
-        let performed = Box::pin(self.perform(action));
-        let reply = match guard {
-            Some(guard) => guard.run(performed).await?,
-            None => performed.await,
+        let reply = match (guard, action) {
+            (Some(guard), action) => Box::pin(guard.run(Box::pin(self.perform(action)))).await?,
+            // The future of all handlers costs more than a message without subscribers.
+            (None, Action::Effect(Effect::Publish(message))) => {
+                Some(publish(&*self.shared.host, message))
+            }
+            (None, action) => Box::pin(self.perform(action)).await,
         };
         if is_exec {
             self.shared.stats.feed_monitors(&self.session, &request);
@@ -275,12 +280,13 @@ impl Connection {
         }
     }
 
-    /// Updates CLIENT LIST for a command that may take long.
-    pub(super) fn report_running(&self, request: &Request) {
+    /// Updates CLIENT LIST for a command that may take long. Returns when it began.
+    pub(super) fn report_running(&self, request: &Request) -> Instant {
         self.socket.report_buffers();
         let mut info = self.session.entry.info();
         (info.command, info.command_bytes) = (request.spec.name, request.bytes());
         info.last = Instant::now();
+        info.last
     }
 
     fn finish_session(&mut self, request: &Request, failed: bool, took: Duration) {

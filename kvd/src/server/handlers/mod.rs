@@ -21,11 +21,12 @@ use kvd_core::resp::Reply;
 
 use self::replication::shown_status;
 use super::cluster;
-use super::host::{Admin, internal};
+use super::host::{Admin, Host, internal};
 use super::info::memory_stats;
 use super::session::Session;
 use super::shared::Shared;
 use crate::node::JoinRequest;
+use crate::push::Message;
 use crate::scripting::pubsub_reply;
 
 /// Performs a session command that needs nothing but its reply written.
@@ -85,6 +86,10 @@ pub(super) async fn handle(session: &mut Session, shared: &Shared, action: Actio
     }
 }
 
+pub(super) fn publish(host: &dyn Host, message: Message) -> Reply {
+    Reply::Int(host.publish(message) as i64)
+}
+
 async fn handle_effect(session: &mut Session, shared: &Shared, effect: Effect) -> Reply {
     let (host, settings, env) = (&*shared.host, &shared.settings, &shared.env);
     let (clients, logins, routing) = (&shared.clients, &shared.logins, &shared.routing);
@@ -99,7 +104,7 @@ async fn handle_effect(session: &mut Session, shared: &Shared, effect: Effect) -
         Effect::Watch { keys } => {
             transaction::watch(session, host, &shared.reader.views, env, keys).await
         }
-        Effect::Publish(message) => Reply::Int(host.publish(message) as i64),
+        Effect::Publish(message) => publish(host, message),
         Effect::Topics(what) => pubsub_reply(what, host.audience()),
         Effect::Unwatch => {
             session.watched.clear();

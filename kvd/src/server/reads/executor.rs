@@ -100,15 +100,18 @@ impl ReadExecutor {
         let mut collector = Collector::new(&self.replies, Some(reading), protocol, how.may_block);
         let (mut transaction_bytes, mut slow_began) = (0, None);
         for (n, request) in requests.iter().enumerate() {
-            let view = reading.database(request.db).map_err(failed)?;
+            let view = if request.spec.is_query() || request.spec.has(Flags::INTERPRETED) {
+                slow_began.get_or_insert_with(Instant::now);
+                reading.among_databases(request.db)
+            } else {
+                reading.database(request.db)
+            };
+            let view = view.map_err(failed)?;
             let call = Call {
                 args: &request.args.slices(),
                 seed: how.seed.wrapping_add(n as u64),
                 room: REPLY_BYTES_MAX.saturating_sub(transaction_bytes),
             };
-            if request.spec.is_query() || request.spec.has(Flags::INTERPRETED) {
-                slow_began.get_or_insert_with(Instant::now);
-            }
             let answered = allowance::within(how.memory.clone(), transaction_bytes, || {
                 if request.spec.is_streamed() && !together {
                     let held = collector.stream(request.spec, &call, &view)?;

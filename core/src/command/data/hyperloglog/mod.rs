@@ -8,6 +8,7 @@ mod sparse;
 mod tests;
 
 use std::collections::BTreeSet;
+use std::ops::ControlFlow;
 
 use self::estimate::{REGISTERS, Ranks, cardinality};
 use self::sketch::{SKETCH_BYTES_MAX, Sketch};
@@ -101,7 +102,24 @@ pub(crate) fn registers(value: &[u8]) -> Option<Vec<u8>> {
 
 fn pfadd(call: &Call<'_>, txn: &mut Txn<'_>) -> Answer {
     let key = call.args[1];
-    let stored = load(&txn.view(), key)?;
+    let (mut bytes, mut is_unchanged) = (Vec::new(), false);
+    let len = txn.view().string_pieces(
+        key,
+        |_| 0..SKETCH_BYTES_MAX + 1,
+        |piece| {
+            // Only a flat string has so long a piece that is not all zeros.
+            if Sketch::is_unchanged_by(piece, &call.args[2..]) {
+                is_unchanged = true;
+            } else {
+                bytes.extend_from_slice(piece);
+            }
+            ControlFlow::Continue(())
+        },
+    )?;
+    if is_unchanged {
+        return Ok(Reply::Int(0));
+    }
+    let stored = len.map(|_| Sketch::decode(&bytes)).transpose()?;
     let mut changed = stored.is_none();
     let mut sketch = stored.unwrap_or_else(Sketch::empty);
     for element in &call.args[2..] {

@@ -65,6 +65,17 @@ impl Sketch {
         })
     }
 
+    /// Whether `bytes` are a dense sketch that none of `elements` would change. It copies nothing.
+    pub(super) fn is_unchanged_by(bytes: &[u8], elements: &[&[u8]]) -> bool {
+        let is_known = |element: &&[u8]| {
+            let (index, rank) = estimate::observe(element);
+            rank <= unpack(bytes[HEADER_BYTES..].as_chunks().0[index / 4])[index % 4]
+        };
+        bytes.len() == HEADER_BYTES + DENSE_BYTES
+            && matches!(bytes.strip_prefix(MAGIC), Some([DENSE, ..]))
+            && elements.iter().all(is_known)
+    }
+
     /// The string, with its cached count marked as stale.
     pub(super) fn encode(&self) -> Vec<u8> {
         let encoding = self.sparse().map_or(DENSE, |_| SPARSE);
