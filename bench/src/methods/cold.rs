@@ -3,6 +3,7 @@
 use std::fs;
 use std::path::Path;
 use std::process::{Command, Stdio};
+use std::sync::OnceLock;
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -56,15 +57,7 @@ pub(crate) fn measure(row: &Row, nodes: u8, engine: &str, setup: &Setup) -> Resu
         dir: folder.path().to_owned(),
         ..setup.clone()
     };
-    let mut kvrocks = Redis::start_kvrocks(BUDGET_MIB, setup)?;
-    fill(kvrocks.port(), setup)?;
-    usage::wait_until_idle(&kvrocks.processes())?;
-    kvrocks.restart_with(&["--rocksdb.write_options.sync", "yes"])?;
-    let theirs = run_loads(kvrocks.port(), &armed, setup)?;
-    let their_restart = kvrocks.crash()?;
-    drop(kvrocks);
-    fs::remove_file(&armed)?;
-
+    let (theirs, their_restart) = measure_kvrocks(&armed, setup)?;
     let mut kvd = Kvd::start(
         setup,
         nodes,
@@ -82,7 +75,7 @@ pub(crate) fn measure(row: &Row, nodes: u8, engine: &str, setup: &Setup) -> Resu
         outcome.notes.push(format!(
             "{name}: {} a second against {}; p99 of a cached key {p99:.1} ms against {their_p99:.1}",
             grouped(rate),
-            grouped(their_rate)
+            grouped(*their_rate)
         ));
     }
     outcome.figures = vec![lowest];
@@ -99,6 +92,23 @@ pub(crate) fn measure(row: &Row, nodes: u8, engine: &str, setup: &Setup) -> Resu
         "a restart {restart:.1?} against {their_restart:.1?}; a backup {:.1?}; {peak_mib} MiB at the peak",
         began.elapsed() - restart
     )))
+}
+
+/// Its loads and its restart. The rows of a run share one measurement.
+fn measure_kvrocks(armed: &Path, setup: &Setup) -> Result<&'static (Vec<[f64; 2]>, Duration)> {
+    static MEASURED: OnceLock<(Vec<[f64; 2]>, Duration)> = OnceLock::new();
+    if let Some(measured) = MEASURED.get() {
+        return Ok(measured);
+    }
+    let mut kvrocks = Redis::start_kvrocks(BUDGET_MIB, setup)?;
+    fill(kvrocks.port(), setup)?;
+    usage::wait_until_idle(&kvrocks.processes())?;
+    kvrocks.restart_with(&["--rocksdb.write_options.sync", "yes"])?;
+    let loads = run_loads(kvrocks.port(), armed, setup)?;
+    let restart = kvrocks.crash()?;
+    drop(kvrocks);
+    fs::remove_file(armed)?;
+    Ok(MEASURED.get_or_init(|| (loads, restart)))
 }
 
 fn succeed(command: &mut Command) -> Result<()> {
