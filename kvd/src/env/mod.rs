@@ -5,6 +5,7 @@
 
 mod clock;
 mod descriptors;
+mod disk_probe;
 mod lane;
 mod memory;
 mod net;
@@ -27,6 +28,9 @@ use tokio::sync::oneshot;
 pub use self::clock::SystemClock;
 pub(crate) use self::descriptors::DescriptorBudget;
 pub use self::descriptors::raise_descriptor_limit;
+#[doc(hidden)]
+pub use self::disk_probe::probe_disk;
+pub(crate) use self::disk_probe::uncached_read_time;
 pub(crate) use self::lane::{Lane, NotingProgress, note_progress};
 pub(crate) use self::memory::MemoryLimits;
 pub use self::net::Tcp;
@@ -35,7 +39,6 @@ pub(crate) use self::net::{fully_closed, is_local};
 pub use self::resolver::Resolver;
 pub(crate) use self::tasks::scoped_rng;
 pub use self::tasks::{NodeScope, in_scope, spawn, spawn_on};
-#[doc(hidden)]
 pub use self::unix::SocketFile;
 pub(crate) use self::watch::Watched;
 pub use self::workers::{Queue, READ_THREADS, Threads, Worker};

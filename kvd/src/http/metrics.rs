@@ -50,7 +50,7 @@ const FIELDS: Table = &[
     ("kvd_engine_delta_bytes", "backend_delta_bytes", "Flushed changes not yet merged into their keys"),
     ("kvd_write_throttled_seconds_total", "backend_throttled_seconds", "Time that writes waited for the engine"),
     ("kvd_write_throttled_ratio", "backend_throttled_share", "Share of the last minute that writes waited for the engine"),
-    ("kvd_engine_read_wait_seconds_total", "backend_read_wait_seconds", "Time that point reads of the engine waited, summed over all threads"),
+    ("kvd_engine_read_wait_seconds_total", "backend_read_wait_seconds", "Time that reads of the engine waited, summed over all threads"),
     ("kvd_memtable_bytes", "backend_waiting_bytes", "Changes not yet flushed to the engine"),
     ("kvd_table_bytes", "backend_table_bytes", "Memory of cached values and unflushed changes"),
     ("kvd_memory_budget_bytes", "backend_memory_budget_bytes", "Memory budget"),

@@ -93,6 +93,8 @@ pub struct Details {
     pub backup_error: Option<String>,
     /// `None` before release 0.4.0.
     pub throttling: Option<Throttling>,
+    /// `None` before release 0.5.0, and for a volatile engine.
+    pub cold_replay: Option<ColdReplay>,
     /// The usual time of a sync of its log; `None` before release 0.5.0.
     pub log_sync_ms: Option<u64>,
     /// An unreachable member may have this too, since it reports a hang unasked.
@@ -157,6 +159,14 @@ pub struct Throttling {
     pub limit: Option<String>,
     /// What an operator can do about that limit.
     pub remedy: Option<String>,
+}
+
+/// The replay after a crash now, if the page cache were lost too.
+#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
+pub struct ColdReplay {
+    pub estimate_ms: u64,
+    /// The recovery target.
+    pub target_ms: u64,
 }
 
 /// Figures that are up to a second old.

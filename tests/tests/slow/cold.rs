@@ -5,7 +5,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use kvd::resp::Reply;
-use kvd_tests::{Node, alone, until};
+use kvd_tests::{Node, alone, shared, until};
 
 use super::delays::{HANG, delay, delayable, release};
 use crate::dialogue::Dialogue as _;
@@ -13,7 +13,8 @@ use crate::dialogue::Dialogue as _;
 const KEYS: usize = 2000;
 
 /// A node that has found its reads slow. Each key has a page of its own, and few are in any cache.
-fn cold_node(root: &Path) -> Node {
+/// `writes` also run for each key, with `#` for its number and `_` for a long value.
+fn cold_node(root: &Path, writes: &[&str]) -> Node {
     let flags = [
         "--backend-opt",
         "cache_size=1MiB",
@@ -25,6 +26,17 @@ fn cold_node(root: &Path) -> Node {
     let (mut client, value) = (node.client(), "x".repeat(3000));
     (0..KEYS).for_each(|n| client.say(&format!("SET k{n} {value}")));
     (0..KEYS).for_each(|_| client.hears("OK"));
+    for write in writes {
+        let count = if write.contains('#') { KEYS } else { 1 };
+        (0..count).for_each(|n| {
+            client.say(
+                &write
+                    .replace('#', &n.to_string())
+                    .replace('_', &value[..900]),
+            )
+        });
+        (0..count).for_each(|_| assert!(!client.receive().unwrap().is_error()));
+    }
     assert_eq!(node.terminate(), Some(0));
     node.start();
     node.client().asks("SET hot 1", "OK");
@@ -52,7 +64,7 @@ fn reads_in_flight(node: &Node) -> usize {
 #[test]
 fn the_keys_of_a_read_or_a_write_are_fetched_together_while_cached_keys_are_served() {
     let (_alone, temp) = (alone(), tempfile::tempdir().unwrap());
-    let node = cold_node(temp.path());
+    let node = cold_node(temp.path(), &[]);
     let (mut cold, mut hot) = (node.client(), node.client());
     for request in [on_keys("EXISTS", 0..30), on_keys("DEL", 100..130)] {
         delay(&node, "read", HANG, "node0");
@@ -67,7 +79,7 @@ fn the_keys_of_a_read_or_a_write_are_fetched_together_while_cached_keys_are_serv
 #[test]
 fn a_backup_overlaps_its_reads_and_has_every_key() {
     let (_alone, temp) = (alone(), tempfile::tempdir().unwrap());
-    let node = cold_node(temp.path());
+    let node = cold_node(temp.path(), &[]);
     let file = temp.path().join("backup");
     let (file, addr) = (kvd_tests::text(&file), node.addr());
     std::thread::scope(|scope| {
@@ -78,4 +90,80 @@ fn a_backup_overlaps_its_reads_and_has_every_key() {
     kvd_tests::done(&["snapshot", "restore", file, kvd_tests::text(&copy.dir)]);
     copy.start();
     assert_eq!(copy.client().run("DBSIZE"), Reply::Int(KEYS as i64 + 1));
+}
+
+/// Runs `work`, of which some part must have many reads in flight.
+fn overlapping<T: Send>(node: &Node, what: &str, work: impl FnOnce() -> T + Send) -> T {
+    delay(node, "read", Duration::from_millis(10), "node0");
+    std::thread::scope(|scope| {
+        let work = scope.spawn(work);
+        while reads_in_flight(node) < 6 {
+            assert!(!work.is_finished(), "{what} has read one page at a time");
+        }
+        release(node);
+        work.join().unwrap()
+    })
+}
+
+#[test]
+fn results_and_ranges_overlap_their_reads_and_equal_those_of_a_quick_disk() {
+    let (_alone, temp) = (alone(), tempfile::tempdir().unwrap());
+    let writes = [
+        "FT.CREATE i PREFIX 1 d SCHEMA n NUMERIC",
+        "HSET d# n # text _",
+        "RPUSH short #_",
+        "RPUSH long #___",
+    ];
+    let node = cold_node(temp.path(), &writes);
+    for request in [
+        "FT.SEARCH i * LIMIT 0 300",
+        "FT.AGGREGATE i * LOAD 1 text",
+        "LRANGE short 0 -1",
+        "LRANGE long 0 300",
+    ] {
+        let mut client = node.client();
+        let cold = overlapping(&node, request, || client.run(request));
+        assert!(!cold.is_error() && cold == client.run(request), "{request}");
+    }
+}
+
+#[test]
+fn a_fill_overlaps_its_reads_and_finds_every_document() {
+    let (_alone, temp) = (alone(), tempfile::tempdir().unwrap());
+    let node = cold_node(temp.path(), &["HSET d# text #___"]);
+    let mut client = node.client();
+    let found = overlapping(&node, "the fill", || {
+        client.asks("FT.CREATE i PREFIX 1 d SCHEMA text TAG", "OK");
+        client.run("FT.SEARCH i * LIMIT 0 0 TIMEOUT 0")
+    });
+    assert_eq!(found, Reply::Array(vec![Reply::Int(KEYS as i64)]));
+}
+
+#[test]
+fn a_warm_node_says_when_its_disk_cannot_meet_the_recovery_target() {
+    let (_shared, temp) = (
+        shared(),
+        tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap(),
+    );
+    let mut node = delayable(Node::new(temp.path(), "node0", "redb"));
+    node.start();
+    let (mut client, value) = (node.client(), "x".repeat(3000));
+    let mut write = || {
+        (0..KEYS).for_each(|n| client.say(&format!("SET k{n} {value}")));
+        (0..KEYS).for_each(|_| client.hears("OK"));
+    };
+    let warns = || {
+        kvd_tests::done(&["status", "--addr", &node.addr()])
+            .contains("cannot meet --recovery-target")
+    };
+    write();
+    assert!(!warns());
+    delay(&node, "read", Duration::from_millis(500), "NODE");
+    until("the disk is measured", || {
+        node.info_number("backend_uncached_read_usec") >= 500_000
+    });
+    until("the status warns", || {
+        write();
+        warns()
+    });
 }

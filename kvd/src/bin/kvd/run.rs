@@ -110,6 +110,7 @@ fn serve(
     check_access(&config.directory).map_err(|error| Failed::new(exit::IO, error))?;
     let mut dir = DataDir::open(&config.directory, &birth, &env.random).map_err(data_dir_failed)?;
     start_saving_addresses();
+    kvd::env::probe_disk(config.directory.join("NODE")).map_err(Failed::no_thread)?;
     if node_config.is_set("name") {
         dir.offer_name(&config.name).map_err(data_dir_failed)?;
     }

@@ -113,9 +113,10 @@ fn render(status: &ClusterStatus, json: bool) -> String {
         let (index, seconds) = (archive.index, archive.lag_ms / 1000);
         table += &format!("\n\nArchive: up to entry {index}, {seconds} s behind");
     }
-    let throttled: Vec<String> = status.members.iter().filter_map(throttling).collect();
-    if !throttled.is_empty() {
-        table += &format!("\n\n{}", throttled.join("\n"));
+    let notes_of = |member| [throttling(member), slow_recovery(member)];
+    let notes: Vec<String> = status.members.iter().flat_map(notes_of).flatten().collect();
+    if !notes.is_empty() {
+        table += &format!("\n\n{}", notes.join("\n"));
     }
     let Some(shards) = &status.shards else {
         return format!("{summary}\n{facts}\n\n{table}");
@@ -130,6 +131,17 @@ fn throttling(member: &Member) -> Option<String> {
     let percent = (throttling.share * 100.0).max(0.1);
     Some(output::printable(&format!(
         "{name} throttled writes for {percent:.1}% of the last minute: {remedy}."
+    )))
+}
+
+fn slow_recovery(member: &Member) -> Option<String> {
+    let replay = member
+        .details
+        .cold_replay
+        .filter(|it| it.estimate_ms > it.target_ms)?;
+    let (name, seconds) = (&member.name, replay.estimate_ms.div_ceil(1000));
+    Some(output::printable(&format!(
+        "{name} cannot meet --recovery-target with an empty page cache: a restart would take about {seconds} s."
     )))
 }
 

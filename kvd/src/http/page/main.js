@@ -40,6 +40,14 @@ function throttlingNotes({ name, throttling }) {
   return [html("p", {}, html("b", {}, name), text)];
 }
 
+/** @param {Member} member */
+function recoveryNotes({ name, cold_replay }) {
+  if (!cold_replay || cold_replay.estimate_ms <= cold_replay.target_ms) return [];
+  const seconds = Math.ceil(cold_replay.estimate_ms / 1000);
+  const text = ` cannot meet --recovery-target with an empty page cache: a restart would take about ${seconds} s.`;
+  return [html("p", {}, html("b", {}, name), text)];
+}
+
 /** @param {ClusterStatus["elections"][number]} election */
 function electionItem({ time_ms, leader, term }) {
   const text = html("span", {}, html("b", {}, leader), ` became leader in term ${term}`);
@@ -74,7 +82,8 @@ function showStatus(status) {
   update(byId("backup"), backup ? `${seconds(Math.max(0, Math.floor((Date.now() - backup) / 1000)))} ago` : "none");
   update(byId("archive"), archiveText(counted));
   update(byId("members"), ...status.members.map(memberRow));
-  update(byId("throttling"), ...status.members.flatMap(throttlingNotes));
+  const notes = [throttlingNotes, recoveryNotes].flatMap((of) => status.members.flatMap(of));
+  update(byId("throttling"), ...notes);
   update(byId("elections"), ...status.elections.map(electionItem));
   addSample(status.members);
   updated = new Date();

@@ -30,6 +30,7 @@ interface Member {
   last_backup_ms: number | null;
   archive: { lag_ms: number; gaps: number; error: string | null } | null;
   disk: { used_bytes: number; free_bytes: number; low: boolean } | null;
+  cold_replay: { estimate_ms: number; target_ms: number } | null;
   throttling: { share: number; remedy: string | null } | null;
   commands: Record<"read" | "write" | "other", number[]> | null;
 }

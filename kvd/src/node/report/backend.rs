@@ -36,6 +36,20 @@ pub(in crate::node) fn backend_info(
     if let Some(time) = core.machine.flusher().replay_time() {
         line("backend_replay_estimate_ms", time.as_millis().to_string());
     }
+    if let Some(cold) = core
+        .machine
+        .flusher()
+        .cold_replay(core.disk.budget().engine)
+    {
+        line(
+            "backend_cold_replay_estimate_ms",
+            cold.estimate_ms.to_string(),
+        );
+    }
+    line(
+        "backend_uncached_read_usec",
+        crate::env::uncached_read_time().as_micros().to_string(),
+    );
     let throttling = throttling(&core.machine);
     let seconds = throttling.total_ms as f64 / 1e3;
     line(

@@ -215,6 +215,11 @@ impl Reporter {
                     .expect("no panic while held")
                     .clone(),
                 throttling: Some(throttling(&self.core.machine)),
+                cold_replay: self
+                    .core
+                    .machine
+                    .flusher()
+                    .cold_replay(self.core.disk.budget().engine),
                 log_sync_ms: self.core.fitness().sync_ms,
                 disk_hang: self.core.vitals.hang(),
                 gauges: *clients.gauges.locked(),

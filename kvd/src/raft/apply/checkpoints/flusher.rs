@@ -19,6 +19,7 @@ use super::stalls::{Stalled, Stalls};
 use super::throttle::Throttle;
 use crate::env::{Env, Worker};
 use crate::exit_code;
+use crate::metrics::status::ColdReplay;
 use crate::raft::apply::position::Position;
 use crate::raft::apply::progress::{Observer, WorkerState};
 use crate::raft::log::LogStore;
@@ -239,6 +240,10 @@ impl Flusher {
     /// The estimated time of a replay after a crash now; `None` for a volatile engine.
     pub(crate) fn replay_time(&self) -> Option<Duration> {
         self.checkpoints.replay_time()
+    }
+
+    pub(crate) fn cold_replay(&self, engine_bytes: u64) -> Option<ColdReplay> {
+        self.checkpoints.cold_replay(engine_bytes)
     }
 
     /// Whether a shortage of disk space forces small batches.

@@ -11,6 +11,8 @@ use kvd_core::lock::Locked as _;
 use kvd_core::storage::{Caps, Counters, DELETIONS_MAX, Store};
 
 use crate::config::Values;
+use crate::env;
+use crate::metrics::status::ColdReplay;
 use crate::raft::apply::fetch;
 
 /// The share of the target that the replay may take. The rest is for the start, and for error.
@@ -219,6 +221,20 @@ impl CheckpointSchedule {
         let mut state = *self.state.locked();
         state.cold_key_time = state.cold_key_time.max(wait_per_key(&self.store));
         self.is_durable.then(|| state.replay_time(&counters))
+    }
+
+    /// The same with an empty page cache, and the target. A page is then read once for all its keys.
+    pub(super) fn cold_replay(&self, engine_bytes: u64) -> Option<ColdReplay> {
+        const PAGE_BYTES: u64 = 4096;
+        let (counters, state) = (self.store.counters(), *self.state.locked());
+        let keys = (counters.unflushed.changes + state.flushed_keys) as u64;
+        let wait =
+            (env::uncached_read_time() / REPLAY_READS).saturating_sub(wait_per_key(&self.store));
+        let time = self.replay_time()? + wait.mul_f64(keys.min(engine_bytes / PAGE_BYTES) as f64);
+        Some(ColdReplay {
+            estimate_ms: time.as_millis() as u64,
+            target_ms: state.target.as_millis() as u64,
+        })
     }
 
     fn gauges(&self, counters: &Counters) -> impl Iterator<Item = Gauge> + use<> {
