@@ -6,6 +6,7 @@ use std::borrow::Cow;
 use std::cell::Cell;
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
+use std::hint::black_box;
 use std::ops::{Deref, Range};
 
 use bytes::Bytes;
@@ -109,6 +110,8 @@ impl<'a> Pager<'a> {
         if let Some(changed) = self.source.changed_page(id, number) {
             page = Page::Borrowed(changed.unwrap_or_default());
         } else if let Some(shared) = self.source.share(&key) {
+            // A search would wait for each cache line in turn. These loads overlap.
+            black_box(shared.iter().step_by(64).fold(0, |sum, byte| sum ^ byte));
             page = Page::Shared(shared);
         } else {
             let mut copy = |bytes: &[u8]| page = Page::Owned(bytes.to_vec());

@@ -12,7 +12,6 @@ mod prefetch;
 mod retention;
 mod version;
 
-use std::hint::black_box;
 use std::sync::atomic::Ordering::{Relaxed, SeqCst};
 use std::sync::atomic::{AtomicBool, AtomicIsize, AtomicU64, AtomicUsize};
 use std::sync::{Mutex, MutexGuard};
@@ -158,14 +157,6 @@ impl Table {
     pub(super) fn share(&self, key: &[u8], sequence: u64) -> Option<SharedValue> {
         let hash = self.hash(key) as u32;
         let mut shard = self.shard(hash);
-        // The comparison of the key and then a search would wait for each cache line in turn.
-        black_box(
-            shard
-                .newest
-                .iter_hash(spread(hash))
-                .next()
-                .map(Version::touch_page),
-        );
         let version = shard.find(hash, key, sequence)?;
         version.value()?;
         version.set_used();

@@ -143,17 +143,6 @@ impl Version {
             .fold(0, |sum, byte| sum ^ byte)
     }
 
-    /// The same for all lines, unless it is larger than a page of a collection.
-    pub(super) fn touch_page(&self) -> u8 {
-        const BYTES_MAX: usize = 1400;
-        let page = if self.len() <= BYTES_MAX {
-            &self.bytes[..]
-        } else {
-            &[]
-        };
-        page.iter().step_by(64).fold(0, |sum, byte| sum ^ byte)
-    }
-
     /// The length of the key and the value.
     pub(super) fn len(&self) -> usize {
         self.bytes.len()
