@@ -22,6 +22,7 @@ pub mod json;
 pub mod keyspace;
 pub mod level;
 pub mod lock;
+mod panics;
 pub mod pubsub;
 pub mod rdb;
 pub mod resp;

@@ -11,8 +11,6 @@
 //! To add a command, put a row and a function in its family's file, and a script in
 //! `testdata/commands/<group>/<name>.txt`.
 
-use std::cell::Cell;
-use std::panic::{self, AssertUnwindSafe};
 use std::time::Duration;
 
 use crate::keyspace::{Db, Limits, Txn, View, What};
@@ -383,22 +381,15 @@ pub fn needs_level(required: u16) -> Reply {
     Reply::error(format!("ERR this command needs feature level {required}"))
 }
 
-thread_local! {
-    static CONTAINED: Cell<bool> = const { Cell::new(false) };
-}
-
 /// Whether a panic on this thread comes from a command function and will be caught. The process's
 /// panic hook exits on any other panic.
 pub fn panic_is_contained() -> bool {
-    CONTAINED.get()
+    crate::panics::are_caught()
 }
 
 /// Turns a panic of a command's function into an error reply: the bug must not stop every node.
 pub fn contained<T>(spec: &Spec, run: impl FnOnce() -> Result<T, Failure>) -> Result<T, Failure> {
-    let before = CONTAINED.replace(true);
-    let outcome = panic::catch_unwind(AssertUnwindSafe(run));
-    CONTAINED.set(before);
-    outcome.unwrap_or_else(|payload| {
+    crate::panics::catch(run).unwrap_or_else(|payload| {
         let message = payload
             .downcast_ref::<&str>()
             .copied()

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use super::catalog::Definition;
 use super::content::Content;
 use super::error::SearchError;
-use super::evaluate::{Budget, Hit, Searcher};
+use super::evaluate::{Budget, Hit, Need, Searcher};
 use super::index::{SortValue, Summary};
 use super::number;
 use super::request::SearchRequest;
@@ -67,7 +67,12 @@ pub(crate) fn search(
     let mut rows = Vec::new();
     let best = best(&searcher, request, &hits, wanted)?;
     let page = best.get(request.offset..).unwrap_or_default();
-    for ranked in searcher.reading_ahead(page, |ranked| ranked.hit.number, request.has_content) {
+    let need = match request.returned {
+        _ if !request.has_content => Need::Summary,
+        Some(_) => Need::Record,
+        None => Need::Whole,
+    };
+    for ranked in searcher.reading_ahead(page, |ranked| ranked.hit.number, need) {
         rows.push(load(&searcher, request, ranked)?);
     }
     Ok(reply(total, rows, protocol))
@@ -111,7 +116,7 @@ fn best(
         .and_then(|name| searcher.schema.find(name))
         .filter(|_| !is_distance)
     {
-        Some(field) => searcher.summaries(hits, false, |hit, summary: Summary<'_>| {
+        Some(field) => searcher.summaries(hits, Need::Summary, |hit, summary: Summary<'_>| {
             offer(Ranked {
                 hit,
                 value: searcher.sort_value(hit.number, &summary, field)?,

@@ -6,7 +6,7 @@ use super::aggregate::{Aggregate, Match, PipelineError};
 use super::catalog::Definition;
 use super::content::Content;
 use super::error::SearchError;
-use super::evaluate::{Budget, Hit, Searcher};
+use super::evaluate::{Budget, Hit, Need, Searcher};
 use super::results::{ResultRow, reply};
 use crate::keyspace::{Failure, View};
 use crate::resp::{Protocol, Reply};
@@ -30,7 +30,7 @@ pub(crate) fn aggregate(
     let searcher = &Searcher::new(view, definition, budget, scorer)?.stemming_in(request.language);
     let hits = searcher.matches(&request.query, None)?;
     let mut pipeline = request.start(budget.room());
-    searcher.summaries(&hits, true, |hit, summary| {
+    searcher.summaries(&hits, Need::Record, |hit, summary| {
         searcher.spend_on_document()?;
         let (key, content) = (summary.key, None);
         Ok(pipeline.push(&mut Matched {

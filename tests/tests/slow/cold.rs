@@ -97,7 +97,7 @@ fn overlapping<T: Send>(node: &Node, what: &str, work: impl FnOnce() -> T + Send
     delay(node, "read", Duration::from_millis(10), "node0");
     std::thread::scope(|scope| {
         let work = scope.spawn(work);
-        while reads_in_flight(node) < 6 {
+        while reads_in_flight(node) < 4 {
             assert!(!work.is_finished(), "{what} has read one page at a time");
         }
         release(node);

@@ -134,8 +134,14 @@ impl<'a> Pager<'a> {
     /// Reads these pages in parallel, and keeps them in memory with the result.
     pub(super) fn read_ahead(&self, numbers: &[u64]) -> Vec<Fetched> {
         let Some(id) = self.id else { return Vec::new() };
-        self.source.read_ahead(numbers.len(), &|read, n| {
-            drop(read.get(&encoding::page_key(id, numbers[n]), &mut |_| {}));
+        // Neighbours share a page of the engine, which each of several threads would read.
+        let runs: Vec<_> = numbers
+            .chunk_by(|left, right| left / 8 == right / 8)
+            .collect();
+        self.source.read_ahead(runs.len(), &|read, n| {
+            for number in runs[n] {
+                drop(read.get(&encoding::page_key(id, *number), &mut |_| {}));
+            }
         })
     }
 

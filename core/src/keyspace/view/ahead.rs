@@ -6,7 +6,7 @@ use crate::storage::{Read, between, continue_if};
 
 /// The items that are read together double between these numbers, since the loop may end early.
 const WINDOW_MIN: usize = 16;
-const WINDOW_MAX: usize = 256;
+const WINDOW_MAX: usize = 64;
 
 /// A scan of a larger collection overlaps its own reads.
 const FIRST_PAGES_BYTES: usize = 16 << 10;
@@ -55,14 +55,19 @@ impl<'a> View<'a> {
         })
     }
 
-    /// Brings the first pages of the collection at `key` into the engine's cache.
+    /// Brings the first pages of the collection at `key` into memory.
     pub(crate) fn warm_pages(&self, key: &[u8]) -> Result<(), Failure> {
         if let Some(Some(id)) = self.peek(key, &mut |header, _| header.layout.pages)? {
             let ([from, to], mut bytes) = ([id, id + 1].map(|id| encoding::page_key(id, 0)), 0);
-            self.source.scan(between(&from, &to), &mut |_, page| {
+            let mut keys = Vec::new();
+            self.source.scan(between(&from, &to), &mut |key, page| {
+                keys.push(key.to_vec());
                 bytes += page.len();
                 continue_if(bytes < FIRST_PAGES_BYTES)
             })?;
+            for key in keys {
+                self.source.get(&key, &mut |_| {})?;
+            }
         }
         Ok(())
     }

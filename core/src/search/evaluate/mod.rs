@@ -39,6 +39,14 @@ const ROWS_PER_DOCUMENT: usize = 256;
 /// The documents that a node has to consider; `None` for all.
 type Candidates<'c> = Option<&'c [Hit]>;
 
+/// How much of a matching document is read.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Need {
+    Summary,
+    Record,
+    Whole,
+}
+
 /// One query's read of an index.
 pub(super) struct Searcher<'a> {
     view: &'a View<'a>,
@@ -161,17 +169,20 @@ impl<'a> Searcher<'a> {
         Ok(Some((ranks.end - ranks.start, hits)))
     }
 
-    /// Yields `items`, and reads their summaries ahead. With `has_content` it reads their documents too.
+    /// Yields `items`, and reads ahead what is needed of their documents.
     pub(super) fn reading_ahead<'i, T: Sync>(
         &self,
         items: &'i [T],
         number_of: fn(&T) -> u64,
-        has_content: bool,
+        need: Need,
     ) -> impl Iterator<Item = &'i T> {
         let (index, kind) = (self.index_number, self.schema.kind);
         self.view.reading_ahead(items, move |view, item| {
             let key = Index::open(view, index)?.key_of(number_of(item))?;
-            if has_content && let Some(content) = Content::open(view, &key, kind)? {
+            if need != Need::Summary
+                && let Some(content) = Content::open(view, &key, kind)?
+                && need == Need::Whole
+            {
                 content.load_all()?;
             }
             Ok(())
@@ -182,7 +193,7 @@ impl<'a> Searcher<'a> {
     pub(super) fn summaries(
         &self,
         hits: &[Hit],
-        reads_content: bool,
+        need: Need,
         mut visit: impl FnMut(Hit, Summary<'_>) -> Result<(), SearchError>,
     ) -> Result<(), SearchError> {
         let (all, mut rest) = (
@@ -191,12 +202,12 @@ impl<'a> Searcher<'a> {
         );
         // A scan of many summaries reads ahead by itself.
         let is_sparse = hits.len() as u64 * ROWS_PER_DESCENT < self.index.len(DOCUMENTS);
-        let wanted = if reads_content || is_sparse {
+        let wanted = if need != Need::Summary || is_sparse {
             hits
         } else {
             &[]
         };
-        let mut ahead = self.reading_ahead(wanted, |hit| hit.number, reads_content);
+        let mut ahead = self.reading_ahead(wanted, |hit| hit.number, need);
         self.index.rows_of(
             all,
             Some(hits),

@@ -5,7 +5,7 @@ use std::ops::Bound;
 use libm::{asin, cos, sin};
 
 use super::hits::{self, Hit};
-use super::{Candidates, ROWS_PER_DOCUMENT, Searcher};
+use super::{Candidates, Need, ROWS_PER_DOCUMENT, Searcher};
 use crate::keyspace::collection::damaged;
 use crate::search::error::SearchError;
 use crate::search::index::{POSTINGS, terms};
@@ -84,7 +84,7 @@ impl Searcher<'_> {
             |among: &&[Hit]| ((among.len() * ROWS_PER_DOCUMENT) as u64) < ranks.end - ranks.start;
         if let Some(candidates) = among.filter(are_few) {
             // The postings are in the order of their values, so a document is found by its own terms.
-            self.summaries(candidates, false, |hit, summary| {
+            self.summaries(candidates, Need::Summary, |hit, summary| {
                 self.spend_on_document()?;
                 let listing = self.index.listing(summary.key)?.ok_or_else(damaged)?;
                 let is_within =

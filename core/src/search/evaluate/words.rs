@@ -5,7 +5,7 @@ use std::ops::Range;
 
 use super::hits::{self, Hit};
 use super::scoring::{Scoring, Size};
-use super::{Candidates, Searcher};
+use super::{Candidates, Need, Searcher};
 use crate::search::error::SearchError;
 use crate::search::index::{POSTINGS, WORDS, decode_count, terms};
 use crate::search::query::{Node, Pattern};
@@ -119,7 +119,7 @@ impl Searcher<'_> {
             return Ok(hits);
         }
         let (definition, mut kept) = (&self.schema.fields[field], Vec::new());
-        self.summaries(&hits, true, |hit, summary| {
+        self.summaries(&hits, Need::Record, |hit, summary| {
             if self.expired.documents.contains(&hit.number) {
                 return Ok(());
             }
@@ -258,7 +258,7 @@ impl Searcher<'_> {
             .collect();
         self.budget
             .keep(2 * unknown.len() * size_of::<(u64, Size)>())?;
-        self.summaries(&unknown, false, |hit, summary| {
+        self.summaries(&unknown, Need::Summary, |hit, summary| {
             let (length, top_frequency) = (summary.length as f64, summary.top_frequency as f64);
             sizes.insert(
                 hit.number,

@@ -1,12 +1,12 @@
 //! Readers whose misses stay in the table, for the command that will need them.
 
 use std::cell::{Cell, RefCell};
-use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Mutex;
 
 use super::ReadView;
 use crate::allowance::{self, Stopped};
 use crate::lock::Locked as _;
+use crate::panics;
 use crate::storage::snapshot::Snapshot;
 use crate::storage::threads::{self, ThreadPermit};
 use crate::storage::{AheadStep, Fetched, Flow, Range, Read, Result};
@@ -14,6 +14,10 @@ use crate::work::uncounted;
 
 /// The limit of one trial. A longer one finds only its first pages.
 const TRIAL_GETS_MAX: usize = 2048;
+
+/// What a step of a read-ahead may look at, in one value and in all.
+const STEP_VALUE_BYTES_MAX: usize = 16 << 10;
+const STEP_BYTES_MAX: usize = 256 << 10;
 
 /// A state of the store that can pin what it reads.
 pub(super) trait Pinning: Read + Sync {
@@ -86,63 +90,82 @@ impl Read for FetchingRead<'_> {
     }
 }
 
-/// Fails instead of going to the engine.
-struct TableRead<'a> {
-    state: &'a dyn Pinning,
-    has_missed: Cell<bool>,
-    gets_left: Cell<usize>,
+/// One step of a read-ahead. It fetches a large value, but fails before it would work on it.
+struct StepRead<'a> {
+    read: &'a dyn Read,
+    /// Whether it may read this key, or scan.
+    allows: &'a dyn Fn(Option<&[u8]>) -> bool,
+    was_refused: Cell<bool>,
+    bytes: Cell<usize>,
 }
 
-impl TableRead<'_> {
-    fn miss<T>(&self) -> Result<T> {
-        self.has_missed.set(true);
-        Err(Stopped.into())
+impl<'a> StepRead<'a> {
+    /// Returns whether `allows` has refused a read.
+    fn run(
+        read: &'a dyn Read,
+        allows: &'a dyn Fn(Option<&[u8]>) -> bool,
+        step: AheadStep<'_>,
+        n: usize,
+    ) -> bool {
+        let own = StepRead {
+            read,
+            allows,
+            was_refused: false.into(),
+            bytes: 0.into(),
+        };
+        // A panic would fail the caller's command on this member alone.
+        drop(uncounted(|| panics::catch(|| step(&own, n))));
+        own.was_refused.get()
     }
-}
 
-impl Read for TableRead<'_> {
-    fn get(&self, key: &[u8], out: &mut dyn FnMut(&[u8])) -> Result<bool> {
-        self.gets_left
-            .set(self.gets_left.get().checked_sub(1).ok_or(Stopped)?);
-        if self.state.snapshot().is_some_and(|it| it.knows(key)) {
-            self.state.get(key, out)
-        } else {
-            self.miss()
+    fn check(&self, key: Option<&[u8]>) -> Result<()> {
+        if !(self.allows)(key) {
+            self.was_refused.set(true);
+            return Err(Stopped.into());
         }
+        Ok(())
+    }
+}
+
+impl Read for StepRead<'_> {
+    fn get(&self, key: &[u8], out: &mut dyn FnMut(&[u8])) -> Result<bool> {
+        self.check(Some(key))?;
+        let mut fits = true;
+        let found = self.read.get(key, &mut |value| {
+            self.bytes.update(|bytes| bytes + value.len());
+            fits = value.len() <= STEP_VALUE_BYTES_MAX && self.bytes.get() <= STEP_BYTES_MAX;
+            if fits {
+                out(value);
+            }
+        })?;
+        Ok(fits.then_some(found).ok_or(Stopped)?)
     }
 
-    fn scan(&self, _: Range<'_>, _: &mut dyn FnMut(&[u8], &[u8]) -> Flow) -> Result<()> {
-        self.miss()
+    fn scan(&self, range: Range<'_>, out: &mut dyn FnMut(&[u8], &[u8]) -> Flow) -> Result<()> {
+        self.check(None)?;
+        self.read.scan(range, out)
     }
 }
 
 /// A thread costs more than most steps, so only a step that misses the table gets one.
 pub(super) fn read_ahead(state: &dyn Pinning, count: usize, step: AheadStep<'_>) -> Vec<Fetched> {
-    // A panic would fail the caller's command on this member alone.
-    let try_step = |read: &dyn Read, n| drop(catch_unwind(AssertUnwindSafe(|| step(read, n))));
-    let misses = |n: &usize| {
-        let table = TableRead {
-            state,
-            has_missed: false.into(),
-            gets_left: TRIAL_GETS_MAX.into(),
-        };
-        uncounted(|| try_step(&table, *n));
-        table.has_missed.get()
+    let is_in_table = |key: Option<&[u8]>| {
+        key.zip(state.snapshot())
+            .is_some_and(|(key, it)| it.knows(key))
     };
+    let misses = |n: &usize| StepRead::run(state, &is_in_table, step, *n);
     let missed: Vec<usize> = (0..count).filter(misses).collect();
     let (Some(threads), Some(permit)) = (threads::lent(), ThreadPermit::up_to(missed.len())) else {
         return Vec::new();
     };
     let fetched = Mutex::new(Vec::new());
     allowance::excluding(|| {
-        (threads.each)(permit.0, &|first| {
+        (threads.each)(permit.0, &|own| {
             let read = FetchingRead::of(state, true);
-            for &n in missed[first..]
-                .iter()
-                .step_by(permit.0)
-                .take_while(|_| !read.is_full())
-            {
-                read.bounded(|| try_step(&read, n));
+            // Neighbours often share a page of the engine.
+            let [from, to] = [own, own + 1].map(|thread| thread * missed.len() / permit.0);
+            for &n in missed[from..to].iter().take_while(|_| !read.is_full()) {
+                read.bounded(|| _ = StepRead::run(&read, &|_| true, step, n));
             }
             fetched.locked().extend(read.finish());
         });
