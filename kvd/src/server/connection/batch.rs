@@ -10,7 +10,8 @@ use crate::server::request::Request;
 
 /// The most requests in a batch, which bounds the memory that a pipeline holds.
 const COMMANDS_MAX: usize = 1024;
-/// A batch is full at this size, though a single request may be larger.
+/// A batch is full when another request like its last would take it beyond this size. It is in memory
+/// twice while it is proposed.
 const BYTES_MAX: usize = 1 << 20;
 /// The most reads in a batch with writes, because the apply worker holds all their replies at once.
 const READS_WITH_WRITES_MAX: usize = 128;
@@ -23,6 +24,7 @@ pub(super) struct Batch {
     /// `requests`.
     pub(super) order: Vec<Option<Reply>>,
     bytes: usize,
+    last_bytes: usize,
     reads: usize,
     has_costly_read: bool,
     has_local_read: bool,
@@ -44,7 +46,9 @@ impl Batch {
 
     /// Whether the batch must be executed before anything else joins.
     pub(super) fn is_full(&self) -> bool {
-        self.has_local_read || self.order.len() >= COMMANDS_MAX || self.bytes >= BYTES_MAX
+        self.has_local_read
+            || self.order.len() >= COMMANDS_MAX
+            || self.bytes + self.last_bytes > BYTES_MAX
     }
 
     pub(super) fn has_writes(&self) -> bool {
@@ -53,6 +57,7 @@ impl Batch {
 
     pub(super) fn push(&mut self, request: Request, bytes: usize) {
         self.bytes += bytes;
+        self.last_bytes = bytes;
         self.reads += usize::from(request.spec.is_read());
         self.has_costly_read |= is_costly_read(&request);
         self.has_local_read |= request.spec.has(Flags::LOCAL);
