@@ -81,3 +81,6 @@ impl Redis {
         }
     }
 }
+
+/// Search indexes have their second format, and JSON paths and imports follow Redis more closely.
+pub const SEARCH_LEVEL: u16 = 11;

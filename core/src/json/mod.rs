@@ -3,6 +3,7 @@
 //! A document is stored as compact text, which [`compact()`] and [`Value::to_text`] write by the same
 //! rules. All of this runs at apply, so its results and its limits are replicated behaviour.
 
+pub(crate) mod cbor;
 mod compact;
 mod edit;
 pub(crate) mod outline;

@@ -66,7 +66,7 @@ impl<'r> Value<'r> {
                     return Ok(Some(format!("the module type {module} is not supported")));
                 }
                 // Both the text and its digest are then those that the cluster will have.
-                match document::compact(&document::read_text(input)?) {
+                match document::decode(id, &document::read_text(input)?) {
                     _ if has_skipped.get() => {}
                     Ok(text) if text.len() as u64 > limit => misfit = Some(too_long("a value")),
                     Ok(text) => visit(Kind::Json, Item::Element(&text))?,

@@ -9,6 +9,7 @@ use super::syntax::{
 };
 use crate::allowance;
 use crate::json::Value;
+use crate::level::SEARCH_LEVEL;
 use crate::work::Work;
 
 /// Reading this many bytes counts as much as visiting a value.
@@ -19,9 +20,18 @@ const BYTES_PER_VISIT: usize = 16;
 pub(crate) struct Evaluator {
     work: usize,
     patterns: BTreeMap<String, Pattern>,
+    /// `!=` is false if a side matches nothing, as it was below [`SEARCH_LEVEL`].
+    skips_absent: bool,
 }
 
 impl Evaluator {
+    pub(crate) fn at_level(level: u16) -> Self {
+        Evaluator {
+            skips_absent: level < SEARCH_LEVEL,
+            ..Evaluator::default()
+        }
+    }
+
     /// The visits so far.
     pub(crate) fn spent(&self) -> usize {
         self.work
@@ -179,6 +189,9 @@ impl Evaluator {
             Condition::Compare(left, comparison, right) => {
                 let lefts = self.values(left, current, root)?;
                 let rights = self.values(right, current, root)?;
+                if lefts.is_empty() != rights.is_empty() {
+                    return Ok(matches!(comparison, Comparison::NotEqual) && !self.skips_absent);
+                }
                 any(lefts, |left| {
                     any(&rights, |right| self.compare(left, *comparison, right))
                 })

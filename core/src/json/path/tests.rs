@@ -28,7 +28,7 @@ fn both_kinds_of_path_select_in_document_order() {
         ("$.a[?(@==2||@>3&&@<=$.$e)]", "[2.0,4]"),
         ("$.a[?!(@ != 1)]", "[1]"),
         ("$[?(@.a)].a", r#"["Xy"]"#),
-        ("$[?(@.none != 1)]", "[]"),
+        ("$[?(@.none == 1)]", "[]"),
         (r#"$..[?(@ =~ "(?i)^x\w")]"#, r#"["Xy"]"#),
     ] {
         assert_eq!(select(path, document).unwrap(), expected, "{path}");

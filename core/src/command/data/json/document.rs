@@ -183,7 +183,7 @@ impl Change<'_> {
         txn: &mut Txn<'_>,
         mut change: impl FnMut(&mut Value) -> Outcome,
     ) -> Result<Vec<Option<Reply>>, Failure> {
-        let evaluator = &mut Evaluator::default();
+        let evaluator = &mut Evaluator::at_level(txn.level());
         let mut excerpt = Excerpt::load(
             &txn.view(),
             self.key,
@@ -247,7 +247,7 @@ impl<'a> Inspection<'a> {
         view: &View<'_>,
         mut describe: impl FnMut(&Value, &mut Evaluator) -> Outcome,
     ) -> Answer {
-        let evaluator = &mut Evaluator::default();
+        let evaluator = &mut Evaluator::at_level(view.level());
         let Some(excerpt) =
             Excerpt::load(view, self.key, &self.at.path, Reach::Matches, evaluator)?
         else {

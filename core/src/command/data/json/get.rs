@@ -159,7 +159,12 @@ fn get(call: &Call<'_>, view: &View<'_>, reply: &mut RangeReply<'_>) -> Written 
     if call.room <= INLINE_RANGE_BYTES_MAX && !query.paths.iter().all(|at| at.path.is_direct()) {
         return Err(too_long().into());
     }
-    match query.write(call.args[1], (call, view), &mut Evaluator::default(), reply)? {
+    match query.write(
+        call.args[1],
+        (call, view),
+        &mut Evaluator::at_level(view.level()),
+        reply,
+    )? {
         None => Ok(()),
         Some(Absence::Key) => reply.element(Reply::Null),
         Some(Absence::WrongType) => Err(keyspace::Failure::WrongType.into()),
@@ -173,7 +178,7 @@ fn mget(call: &Call<'_>, view: &View<'_>, reply: &mut RangeReply<'_>) -> Written
         format: Format::default(),
         paths: vec![PathArg::last(path)?],
     };
-    let mut evaluator = Evaluator::default();
+    let mut evaluator = Evaluator::at_level(view.level());
     reply.array(keys.len() as u64)?;
     for key in keys {
         if query

@@ -89,7 +89,7 @@ fn merge(call: &Call<'_>, txn: &mut Txn<'_>) -> Answer {
 
 /// Writes each key, path and value in turn. Replies null if one had no place.
 fn put_all(args: &[&[u8]], mode: Mode, event: &'static str, txn: &mut Txn<'_>) -> Answer {
-    let (mut evaluator, mut reply) = (Evaluator::default(), Reply::Ok);
+    let (mut evaluator, mut reply) = (Evaluator::at_level(txn.level()), Reply::Ok);
     let mut open = OpenDocuments::default();
     if args.len() > 3 && txn.level() >= WORK_LEVEL {
         args.iter().step_by(3).for_each(|key| open.expect(key));
@@ -228,21 +228,31 @@ fn has_document(txn: &Txn<'_>, key: &[u8]) -> Result<bool, keyspace::Failure> {
 }
 
 fn delete(call: &Call<'_>, txn: &mut Txn<'_>) -> Answer {
+    delete_at(call.args[1], &call.args[2..], false, txn)
+}
+
+/// Redis 8 deletes a document that this empties, and earlier versions keep it.
+pub(crate) fn delete_at(
+    key: &[u8],
+    path: &[&[u8]],
+    keeps_empty: bool,
+    txn: &mut Txn<'_>,
+) -> Answer {
     const EVENT: &str = "json.del";
-    let (key, at) = (call.args[1], PathArg::last(&call.args[2..])?);
+    let at = PathArg::last(path)?;
     if !has_document(txn, key)? {
         return Ok(length(0));
     }
     let mut removed = 1;
     if !at.path.is_root() {
-        let evaluator = &mut Evaluator::default();
+        let evaluator = &mut Evaluator::at_level(txn.level());
         let mut excerpt = Excerpt::load(&txn.view(), key, &at.path, Reach::Parents, evaluator)?
             .ok_or_else(no_such_key)?;
         removed = excerpt.targets(evaluator)?.remove(&mut excerpt.value);
         if removed == 0 {
             return Ok(length(0));
         }
-        if excerpt.location.depth > 0 || excerpt.value.children().next().is_some() {
+        if keeps_empty || excerpt.location.depth > 0 || excerpt.value.children().next().is_some() {
             excerpt.save(txn, key, EVENT)?;
             return Ok(length(removed));
         }
@@ -254,7 +264,7 @@ fn delete(call: &Call<'_>, txn: &mut Txn<'_>) -> Answer {
 
 fn clear(call: &Call<'_>, txn: &mut Txn<'_>) -> Answer {
     let (key, at) = (call.args[1], PathArg::last(&call.args[2..])?);
-    let evaluator = &mut Evaluator::default();
+    let evaluator = &mut Evaluator::at_level(txn.level());
     let mut excerpt = Excerpt::load(&txn.view(), key, &at.path, Reach::Matches, evaluator)?
         .ok_or_else(no_such_key)?;
     let targets = excerpt.targets(evaluator)?;

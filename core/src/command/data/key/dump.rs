@@ -154,7 +154,7 @@ impl Value {
             return Err(rdb::Error::Unsupported("only strings can be restored".into()).into());
         }
         if number == rdb::MODULE && txn.level() >= DOCUMENTS_LEVEL {
-            let text = rdb::document::read(&mut input).inspect_err(note)?;
+            let text = rdb::document::read(&mut input, txn.level()).inspect_err(note)?;
             rdb::ensure(rest.is_empty())?;
             ResultSize::new(1, text.len().saturating_sub(payload.len()) as u64)?.charge(txn)?;
             return Ok(Value::Document(text));

@@ -20,6 +20,7 @@ mod session;
 mod tests;
 
 pub use self::fuzz::fuzz_rdb;
+pub use self::replica::KEEP_EMPTY;
 use self::session::Session;
 use super::eval;
 use crate::command::args::{count, is_word, owned, syntax_error};

@@ -5,16 +5,20 @@
 
 use super::{Answer, Args, changes_data, refusal, replica_level_4};
 use crate::command::args::is_word;
+use crate::command::data::json::set::delete_at;
 use crate::command::data::stream::entries::set_last_id;
 use crate::command::data::stream::ids;
 use crate::command::{self, Call, Failure};
 use crate::keyspace::types::stream::Stream;
 use crate::keyspace::{Expire, Txn};
-use crate::level::{REDIS_8_LEVEL, Redis};
+use crate::level::{REDIS_8_LEVEL, Redis, SEARCH_LEVEL};
 use crate::resp::Reply;
 
 /// An import may use Redis 8's forms of these at any level.
 const EARLY: [&str; 4] = ["BITOP", "XACKDEL", "XDELEX", "XTRIM"];
+
+/// The importer appends this to JSON.DEL if the source keeps an emptied document.
+pub const KEEP_EMPTY: &[u8] = b"KEEPEMPTY";
 
 pub(super) fn execute(args: Args<'_>, txn: &mut Txn<'_>) -> Result<(), Failure> {
     let name = args[0].to_ascii_uppercase();
@@ -33,9 +37,27 @@ pub(super) fn execute(args: Args<'_>, txn: &mut Txn<'_>) -> Result<(), Failure> 
         (b"LREM", [key, b"-9223372036854775808", element]) => {
             return run(&[b"LREM", key, b"0", element], txn).map(drop);
         }
+        _ if txn.level() < SEARCH_LEVEL => {}
+        (b"JSON.DEL" | b"JSON.FORGET", [key, path, KEEP_EMPTY]) => {
+            delete_at(key, &[path], true, txn)?;
+            return Ok(crate::search::follow(txn).map(drop)?);
+        }
+        (b"JSON.SET" | b"JSON.MERGE" | b"JSON.MSET", rest) => {
+            for [key, path, _] in rest.as_chunks().0 {
+                if !matches!(*path, b"$" | b".") {
+                    revive(key, b"{}", txn)?;
+                }
+            }
+        }
+        (b"JSON.ARRAPPEND" | b"JSON.ARRINSERT", [key, b"$" | b".", ..]) => revive(key, b"[]", txn)?,
         _ => {}
     }
     run(args, txn).map(drop)
+}
+
+/// A write into an absent document shows that a source of unknown version has kept it when it was emptied.
+fn revive(key: &[u8], empty: &[u8], txn: &mut Txn<'_>) -> Result<(), Failure> {
+    run(&[b"JSON.SET", key, b"$", empty, b"NX"], txn).map(drop)
 }
 
 /// Runs one of kvd's own commands. The source has replaced all that need a seed.

@@ -1,7 +1,9 @@
 //! Turns the commands of a replication stream or an append-only file into records.
 
 use kvd_core::command::replicated::eval::decode_libraries;
+use kvd_core::command::replicated::ingest::KEEP_EMPTY;
 use kvd_core::keyspace::Limits;
+use kvd_core::level::SEARCH_LEVEL;
 use kvd_core::rdb::quoted;
 use kvd_core::resp::number;
 
@@ -20,6 +22,13 @@ pub(super) struct Translator {
     pub(super) db: u64,
     /// When relative times start.
     pub(super) now_ms: u64,
+    /// See [`keeps_empty_documents`].
+    pub(super) keeps_empty_documents: bool,
+}
+
+/// Whether a server that reports this version of Redis keeps a document that JSON.DEL has emptied.
+pub(super) fn keeps_empty_documents(version: &[u8]) -> bool {
+    matches!(version, [b'0'..=b'7', b'.', ..])
 }
 
 impl Translator {
@@ -49,6 +58,11 @@ impl Translator {
                 let codes = decode_libraries(payload, self.limits.value_bytes_max)
                     .map_err(|error| Failed::refused(text(&error)))?;
                 self.libraries(&codes, skipped, batch);
+            }
+            (b"JSON.DEL" | b"JSON.FORGET", [_, _])
+                if self.keeps_empty_documents && self.level >= SEARCH_LEVEL =>
+            {
+                self.add(&[args, &[KEEP_EMPTY]].concat(), skipped, batch)?;
             }
             // Valkey's marks around an atomic slot migration.
             (b"CLUSTER", [verb, ..]) if is(verb, b"SYNCSLOTS") => {}

@@ -10,6 +10,7 @@ use kvd_core::resp::number;
 use crate::client::retry::check_stop;
 use crate::import::dataset::{Sink, add_library, offer_key};
 use crate::import::skip::{Misfit, named};
+use crate::import::translate::keeps_empty_documents;
 use crate::import::{Failed, Result, indexes};
 
 /// The fields that only the nodes of a cluster write: Valkey's, Redis 8.4's and kvd's.
@@ -31,6 +32,7 @@ pub(in crate::import) struct Facts {
     pub(in crate::import) stream_db: u64,
     /// It is from a node of a Redis Cluster. Before Redis 7.4 nothing shows that.
     pub(super) is_sharded: bool,
+    pub(super) keeps_empty_documents: bool,
     pub(super) bytes: u64,
 }
 
@@ -65,6 +67,9 @@ pub(in crate::import) fn read_rdb(
             Ok(Record::Library(code)) => add_library(sink, place(offset), &code)?,
             Ok(Record::Field(name, value)) if name == b"repl-stream-db" => {
                 facts.stream_db = number::parse_int(&value).unwrap_or(0).max(0) as u64;
+            }
+            Ok(Record::Field(name, value)) if name == b"redis-ver" => {
+                facts.keeps_empty_documents = keeps_empty_documents(&value);
             }
             Ok(Record::Field(name, _)) => facts.is_sharded |= CLUSTER_FIELDS.contains(&&name[..]),
             Ok(Record::ModuleData(module)) => match module.as_str() {

@@ -40,6 +40,7 @@ pub(super) struct Replay<'a> {
     notes: Vec<String>,
     has_relative_ttls: bool,
     has_indexes: bool,
+    keeps_empty_documents: bool,
     pub(super) is_sharded: bool,
     /// The number of whole commands so far.
     pub(super) commands: u64,
@@ -78,6 +79,7 @@ impl<'a> Replay<'a> {
             notes: Vec::new(),
             has_relative_ttls: false,
             has_indexes: false,
+            keeps_empty_documents: false,
             is_sharded: false,
             commands: 0,
         })
@@ -152,6 +154,7 @@ impl<'a> Replay<'a> {
         self.batch = definitions;
         self.notes.extend(summary.notes);
         self.is_sharded |= facts.is_sharded;
+        self.keeps_empty_documents = facts.keeps_empty_documents;
         Ok(facts.bytes)
     }
 
@@ -166,6 +169,7 @@ impl<'a> Replay<'a> {
             level: FEATURE_LEVEL,
             db: 0,
             now_ms: self.keyspace.now_ms,
+            keeps_empty_documents: self.keeps_empty_documents,
         };
         let (mut open, mut queued) = (None, Vec::new());
         loop {

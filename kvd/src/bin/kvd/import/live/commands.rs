@@ -42,6 +42,7 @@ impl Commands {
         slots: Option<SlotSet>,
         limits: Limits,
         level: u16,
+        keeps_empty_documents: bool,
     ) -> Self {
         Commands {
             parser: RequestParser::new(resp::Limits {
@@ -56,6 +57,7 @@ impl Commands {
                     level,
                     db: position.db,
                     now_ms: 0,
+                    keeps_empty_documents,
                 },
                 slots,
                 batch: Batch::default(),

@@ -22,10 +22,11 @@ use crate::import::dataset::add_indexes;
 use crate::import::file::{Form, read_rdb};
 use crate::import::load::Loader;
 use crate::import::merge::Merge;
-use crate::import::redis::stale_replica;
+use crate::import::redis::{Redis, field, stale_replica};
 use crate::import::session::{Batch, Session};
 use crate::import::skip::{Misfit, Skipped};
 use crate::import::target::Target;
+use crate::import::translate::keeps_empty_documents;
 use crate::import::{Failed, Import, indexes, pause};
 
 type Result<T> = std::result::Result<T, Stop>;
@@ -377,5 +378,11 @@ fn commands(topology: &Topology, shard: usize, position: Position, target: &Targ
     let slots = topology
         .is_cluster()
         .then(|| topology.shards[shard].slots.clone());
-    Commands::new(position, slots, target.limits, target.level)
+    // If the source does not say, the first write into such a document shows it.
+    let server =
+        Redis::connect(&topology.shards[shard].endpoint).and_then(|mut it| it.info("server"));
+    let server = server.ok().flatten().unwrap_or_default();
+    let keeps_empty =
+        field(&server, "redis_version").is_some_and(|it| keeps_empty_documents(it.as_bytes()));
+    Commands::new(position, slots, target.limits, target.level, keeps_empty)
 }
