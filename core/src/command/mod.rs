@@ -320,6 +320,9 @@ pub enum Action {
     Effect(Effect),
     BackgroundSave,
     Sentinel(session::sentinel::Request),
+    Cursor(data::search::session::CursorRequest),
+    /// FT.CONFIG GET, whose shape depends on the protocol.
+    SearchSettings(Vec<(Reply, Reply)>),
     MemoryStats,
     /// MODULE LIST.
     Modules,

@@ -1,10 +1,12 @@
 //! The definitions of a database's indexes.
 //!
 //! ```text
-//! catalog  format = 1 | index...
+//! catalog  version | index...
 //! index    number | status | dropped at ms | is filling | name | aliases | FT.CREATE's arguments
+//!          in version 2 then: format | ready fields | the refill's number + 1, or 0
 //! ```
 //!
+//! Version 2 is written only if an index needs it.
 //! Numbers are varints. A text follows its length, and a list of texts follows its count.
 
 use std::collections::VecDeque;
@@ -12,13 +14,11 @@ use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
 
-use super::schema::Schema;
+use super::schema::{Format, Schema};
 use crate::keyspace::collection::{put_sized, put_varint, sized, varint};
 use crate::keyspace::{CatalogHash, DATABASES, Failure, Txn, View};
 use crate::lock::Locked as _;
 use crate::work;
-
-const FORMAT: u64 = 1;
 
 /// Room for the current catalog of each database, and for those that older views still read.
 const CACHED_MAX: usize = 2 * DATABASES;
@@ -42,6 +42,35 @@ pub(crate) struct Definition {
     pub(super) status: Status,
     /// It may lack documents that were written before its creation, or before FT.ALTER.
     pub(crate) is_filling: bool,
+    /// While it is filling, this many of its first fields are complete.
+    pub(super) ready_fields: usize,
+    /// A second index in the newest format, which takes this one's place once it is complete.
+    pub(super) refill: Option<Box<Definition>>,
+}
+
+impl Definition {
+    /// An empty index that is yet to be filled.
+    pub(super) fn new(number: u64, name: Bytes, schema: Schema) -> Self {
+        Definition {
+            number,
+            name,
+            aliases: Vec::new(),
+            schema: schema.into(),
+            status: Status::Visible,
+            is_filling: true,
+            ready_fields: 0,
+            refill: None,
+        }
+    }
+
+    pub(super) fn new_refill(&self, number: u64) -> Box<Definition> {
+        Definition::new(number, Bytes::new(), self.schema.in_format(Format::Second)).into()
+    }
+
+    /// Whether it has all documents, with their fields up to this one.
+    pub(crate) fn is_ready_for(&self, field: usize) -> bool {
+        !self.is_filling || field < self.ready_fields
+    }
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -88,7 +117,15 @@ impl Catalog {
             return 0;
         }
         let (mut bytes, mut visible) = (Vec::new(), Vec::new());
-        put_varint(&mut bytes, FORMAT);
+        let is_extended = |index: &Definition| {
+            index.schema.format != Format::First || index.ready_fields > 0 || index.refill.is_some()
+        };
+        let version = if self.indexes.iter().any(is_extended) {
+            2
+        } else {
+            1
+        };
+        put_varint(&mut bytes, version);
         for index in &self.indexes {
             let (status, at_ms) = match index.status {
                 Status::Visible => (0, 0),
@@ -104,6 +141,16 @@ impl Catalog {
             put_list(&mut bytes, &index.schema.to_args());
             if index.status == Status::Visible {
                 visible.push(start..bytes.len());
+            }
+            if version == 2 {
+                let refill = index.refill.as_ref().map_or(0, |refill| refill.number + 1);
+                for number in [
+                    index.schema.format as u64,
+                    index.ready_fields as u64,
+                    refill,
+                ] {
+                    put_varint(&mut bytes, number);
+                }
             }
         }
         // The digest must not depend on the order of creation.
@@ -150,9 +197,9 @@ impl Catalog {
 
     fn decode(bytes: &[u8]) -> Option<Catalog> {
         let (mut indexes, at) = (Vec::new(), &mut 0);
-        varint(bytes, at).filter(|format| *format == FORMAT)?;
+        let version = varint(bytes, at).filter(|version| matches!(version, 1 | 2))?;
         while *at < bytes.len() {
-            indexes.push(Definition {
+            let index = indexes.push_mut(Definition {
                 number: varint(bytes, at)?,
                 status: match (varint(bytes, at)?, varint(bytes, at)?) {
                     (0, _) => Status::Visible,
@@ -167,7 +214,25 @@ impl Catalog {
                     .map(Bytes::copy_from_slice)
                     .collect(),
                 schema: Arc::new(Schema::parse(&list(bytes, at)?).ok()?),
+                ready_fields: 0,
+                refill: None,
             });
+            let mut added = |default| {
+                if version == 2 {
+                    varint(bytes, at)
+                } else {
+                    Some(default)
+                }
+            };
+            Arc::make_mut(&mut index.schema).format = match added(1)? {
+                1 => Format::First,
+                2 => Format::Second,
+                _ => return None,
+            };
+            index.ready_fields = added(0)? as usize;
+            index.refill = added(0)?
+                .checked_sub(1)
+                .map(|number| index.new_refill(number));
         }
         Some(Catalog { indexes })
     }

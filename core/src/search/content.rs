@@ -5,10 +5,12 @@ use std::cell::OnceCell;
 
 use bytes::Bytes;
 
-use super::schema::{Field, FieldKind, Schema};
+use super::number;
+use super::schema::{Field, FieldKind, Format, Schema};
 use crate::json::{self, Evaluator, Path, Value};
 use crate::keyspace::types::hash::Hash;
 use crate::keyspace::{Failure, Kind, View};
+use crate::resp::number::parse_double;
 use crate::{allowance, storage};
 
 /// A path may select one value many times. A field's values may be this many times as large as their
@@ -25,11 +27,37 @@ pub(super) enum Content<'a> {
 pub(super) enum Selected<'c> {
     /// The value of a hash's field.
     Raw(Bytes),
-    /// At least one value, and no null.
+    /// Without its nulls.
     Json(Vec<&'c Value>),
     Missing,
     /// The path has exceeded its limit of work, or of selected values.
     TooCostly,
+}
+
+/// A value of a document, as a request sees it.
+#[derive(Debug)]
+pub(crate) enum Loaded {
+    Null,
+    Text(Bytes),
+    /// With the text that shows it.
+    Number(f64, Bytes),
+}
+
+impl Loaded {
+    /// It is shown as in Redis, unless that would lose digits of the stored text.
+    pub(super) fn number(value: f64, stored: Bytes) -> Self {
+        let text = number::text(value);
+        let is_whole =
+            value.abs() < number::EXACT_MAX && parse_double(text.as_bytes()) == Some(value);
+        Loaded::Number(value, if is_whole { text.into() } else { stored })
+    }
+
+    pub(super) fn into_text(self) -> Option<Bytes> {
+        match self {
+            Loaded::Null => None,
+            Loaded::Text(text) | Loaded::Number(_, text) => Some(text),
+        }
+    }
 }
 
 impl<'a> Content<'a> {
@@ -48,17 +76,24 @@ impl<'a> Content<'a> {
         }
     }
 
-    pub(super) fn select(&self, field: &Field) -> Result<Selected<'_>, Failure> {
-        self.select_with(field, &mut Evaluator::default())
+    pub(super) fn select(&self, field: &Field, format: Format) -> Result<Selected<'_>, Failure> {
+        self.select_with(field, format, &mut Evaluator::at_level(format.level()))
     }
 
     /// As [`Self::select`], within the work that `evaluator` has left.
     pub(super) fn select_with(
         &self,
         field: &Field,
+        format: Format,
         evaluator: &mut Evaluator,
     ) -> Result<Selected<'_>, Failure> {
-        let selected = self.select_by(&field.identifier, field.path.as_ref(), evaluator)?;
+        let mut selected = self.select_by(&field.identifier, field.path.as_ref(), evaluator)?;
+        if let Selected::Json(values) = &mut selected {
+            values.retain(|value| **value != Value::Null);
+            if values.is_empty() && format == Format::First {
+                return Ok(Selected::Missing);
+            }
+        }
         Ok(match self {
             Content::Json(text, _) if selected.exceeds(SELECTED_FACTOR_MAX * text.len()) => {
                 Selected::TooCostly
@@ -91,10 +126,9 @@ impl<'a> Content<'a> {
                 parsed.get_or_init(|| root)
             }
         };
-        let Ok(mut values) = path.select_with(root, evaluator) else {
+        let Ok(values) = path.select_with(root, evaluator) else {
             return Ok(Selected::TooCostly);
         };
-        values.retain(|value| **value != Value::Null);
         Ok(if values.is_empty() {
             Selected::Missing
         } else {
@@ -102,33 +136,55 @@ impl<'a> Content<'a> {
         })
     }
 
-    /// The value that a reply shows for a field of the schema, a field of the hash, or a path.
-    pub(super) fn load(&self, name: &[u8], schema: &Schema) -> Result<Option<Bytes>, Failure> {
-        let evaluator = &mut Evaluator::default();
-        let selected = match (schema.find(name), self) {
-            (Some(field), _) => self.select(&schema.fields[field])?,
-            (None, Content::Json(text, _)) if name == b"$" => return Ok(Some(text.clone())),
+    /// The value of a field of the schema, a field of the hash, or a path. With `as_array`, which is
+    /// dialect 3, a path gives the array of all its matches instead of the first.
+    pub(super) fn load(
+        &self,
+        name: &[u8],
+        schema: &Schema,
+        as_array: bool,
+    ) -> Result<Option<Loaded>, Failure> {
+        let evaluator = &mut Evaluator::at_level(schema.format.level());
+        let field = schema.find(name).map(|field| &schema.fields[field]);
+        let selected = match (field, self) {
+            (Some(field), _) => {
+                self.select_by(&field.identifier, field.path.as_ref(), evaluator)?
+            }
+            (None, Content::Json(text, _)) if name == b"$" => {
+                return Ok(Some(Loaded::Text(root(text, as_array))));
+            }
             (None, Content::Json(..)) => {
                 self.select_by(name, Path::parse(name).ok().as_ref(), evaluator)?
             }
             (None, Content::Hash(_)) => self.select_by(name, None, evaluator)?,
         };
         Ok(match selected {
-            Selected::Raw(value) => Some(value),
-            // Up to dialect 2, Redis shows only the first value of a path.
-            Selected::Json(values) => Some(match values[0] {
-                Value::String(text) => Bytes::copy_from_slice(text.as_bytes()),
-                Value::Bool(flag) => Bytes::from_static(if *flag { b"1" } else { b"0" }),
-                other => other.to_text().into(),
+            Selected::Raw(text) => {
+                let field = field.or_else(|| schema.fields.iter().find(|it| it.identifier == name));
+                let numeric = field.filter(|field| matches!(field.kind, FieldKind::Numeric));
+                Some(match numeric.and_then(|_| parse_double(&text)) {
+                    Some(value) => Loaded::number(value, text),
+                    None => Loaded::Text(text),
+                })
+            }
+            Selected::Json(values) if as_array => array_of(&values)?.map(Loaded::Text),
+            Selected::Json(values) => Some(match (values[0], values[0].as_f64()) {
+                (Value::Null, _) => Loaded::Null,
+                (Value::String(text), _) => Loaded::Text(Bytes::copy_from_slice(text.as_bytes())),
+                (Value::Bool(flag), _) => {
+                    Loaded::Text(Bytes::from_static(if *flag { b"1" } else { b"0" }))
+                }
+                (stored, Some(value)) => Loaded::number(value, stored.to_text().into()),
+                (other, None) => Loaded::Text(other.to_text().into()),
             }),
             Selected::Missing | Selected::TooCostly => None,
         })
     }
 
     /// All fields of a hash, or the whole document under the name `$`.
-    pub(super) fn load_all(&self) -> Result<Vec<(Bytes, Bytes)>, Failure> {
+    pub(super) fn load_all(&self, as_array: bool) -> Result<Vec<(Bytes, Bytes)>, Failure> {
         match self {
-            Content::Json(text, _) => Ok(vec![(Bytes::from_static(b"$"), text.clone())]),
+            Content::Json(text, _) => Ok(vec![(Bytes::from_static(b"$"), root(text, as_array))]),
             Content::Hash(hash) => {
                 let fields = hash.fields(0..u64::MAX);
                 fields
@@ -201,4 +257,27 @@ fn elements(value: &Value) -> &[Value] {
         Value::Array(elements) => elements,
         single => std::slice::from_ref(single),
     }
+}
+
+fn root(text: &Bytes, as_array: bool) -> Bytes {
+    if as_array {
+        [b"[", &text[..], b"]"].concat().into()
+    } else {
+        text.clone()
+    }
+}
+
+/// `None` if it would be longer than a document, which only a path with repeats can make it.
+fn array_of(values: &[&Value]) -> Result<Option<Bytes>, Failure> {
+    let mut text = Vec::new();
+    for value in values {
+        text.push(if text.is_empty() { b'[' } else { b',' });
+        text.extend(value.to_text());
+        allowance::reserve(0).map_err(storage::Error::from)?;
+        if text.len() > json::TEXT_BYTES_MAX {
+            return Ok(None);
+        }
+    }
+    text.push(b']');
+    Ok(Some(text.into()))
 }

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use super::arguments::{
     Arguments, at_most, bad, is, keyword, shown, unknown, unsupported, unsupported_value,
 };
-use super::schema::{Element, FIELDS_MAX, Field, FieldKind, Metric, Schema, VectorField};
+use super::schema::{Element, FIELDS_MAX, Field, FieldKind, Format, Metric, Schema, VectorField};
 use super::text::{Language, StopWords};
 use crate::json::Path;
 use crate::keyspace::Kind;
@@ -38,6 +38,7 @@ impl Schema {
     /// Parses what follows the index's name in FT.CREATE.
     pub(crate) fn parse(args: &[&[u8]]) -> Result<Schema, Reply> {
         let mut schema = Schema {
+            format: Format::Second,
             kind: Kind::Hash,
             prefixes: Vec::new(),
             language: Language::default(),

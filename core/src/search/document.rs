@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 
 use super::arguments::shown;
 use super::content::{Content, Selected};
-use super::index::{SortValue, terms};
-use super::schema::{Field, FieldKind, Schema, VectorField};
+use super::index::{Occurrences, SortValue, terms};
+use super::schema::{Field, FieldKind, Format, Schema, VectorField};
 use super::{text, vector};
 use crate::json::{Evaluator, Value};
 use crate::keyspace::Failure;
@@ -15,18 +15,24 @@ use crate::resp::number::parse_double;
 /// The most postings and vectors of a document. All writes wait while they are stored.
 pub(super) const POSTINGS_MAX: usize = 65_536;
 
+/// The positions between two texts of one field, so that no phrase spans them.
+pub(super) const GAP_BETWEEN_TEXTS: u64 = 100;
+
+/// The sum of all lengths must not overflow.
+const LENGTH_FACTOR_MAX: u64 = 1 << 16;
+
 /// The latitudes of the Web Mercator projection, as for GEOADD.
 const LATITUDE_MAX: f64 = 85.051_128_78;
 
 #[derive(Debug, Default)]
 pub(super) struct Document {
-    /// Its distinct terms in order, each with its count.
-    pub(super) terms: Vec<(Vec<u8>, u64)>,
+    /// Its distinct terms in order, each with the value of its posting.
+    pub(super) terms: Vec<(Vec<u8>, Vec<u8>)>,
     /// By field, in order.
     pub(super) vectors: Vec<(usize, Vec<u8>)>,
     /// By field, in order.
     pub(super) sort_values: Vec<(usize, SortValue)>,
-    /// Its words, without stop words.
+    /// Its words, without stop words. In the second format each counts the weight of its field.
     pub(super) length: u64,
     /// The weighted count of its most frequent word.
     pub(super) top_frequency: u64,
@@ -54,8 +60,9 @@ impl Document {
         effort: &mut Effort,
     ) -> Result<Result<Self, Unfit>, Failure> {
         let mut document = Document::default();
+        effort.evaluator = Evaluator::at_level(schema.format.level());
         for (number, field) in schema.fields.iter().enumerate() {
-            let selected = content.select_with(field, &mut effort.evaluator)?;
+            let selected = content.select_with(field, schema.format, &mut effort.evaluator)?;
             match field.is_indexed && !matches!(field.kind, FieldKind::Vector(_)) {
                 true => effort.split_bytes += selected.size(),
                 false => effort.copied_bytes += selected.size(),
@@ -100,7 +107,7 @@ impl Document {
                 self.terms.extend(
                     field
                         .indexes_missing
-                        .then(|| (terms::of_missing(number), 1)),
+                        .then(|| (terms::of_missing(number), Vec::new())),
                 );
             }
             (
@@ -111,18 +118,24 @@ impl Document {
                 },
             ) => {
                 let texts = selected.texts(&field.kind).ok_or_else(|| invalid("tag"))?;
-                let tags = texts.iter().flat_map(|text| text::tags(text, *separator));
+                let trims = separator.is_some() || schema.format == Format::First;
+                let tags = texts.iter().flat_map(|text| {
+                    text::tags(text, *separator).map(move |tag| if trims { tag } else { &text[..] })
+                });
                 let mut counts = Counts::default();
                 for tag in tags.filter(|tag| field.indexes_empty || !tag.is_empty()) {
-                    counts.add(&if *is_case_sensitive {
-                        tag.into()
-                    } else {
-                        text::fold(tag)
-                    });
+                    counts.add(
+                        &if *is_case_sensitive {
+                            tag.into()
+                        } else {
+                            text::fold(tag)
+                        },
+                        0,
+                    );
                 }
                 let tags = counts.0.into_keys();
                 self.terms
-                    .extend(tags.map(|tag| (terms::of_word(number, &tag), 1)));
+                    .extend(tags.map(|tag| (terms::of_word(number, &tag), Vec::new())));
             }
             (_, FieldKind::Text { weight, .. }) => {
                 let texts = selected.texts(&field.kind).ok_or_else(|| invalid("text"))?;
@@ -133,13 +146,13 @@ impl Document {
                     .ok_or_else(|| invalid("numeric"))?
                     .into_iter();
                 self.terms
-                    .extend(values.map(|value| (terms::of_number(number, value), 1)));
+                    .extend(values.map(|value| (terms::of_number(number, value), Vec::new())));
             }
             (_, FieldKind::Geo) => {
                 for text in selected.texts(&field.kind).ok_or_else(|| invalid("geo"))? {
                     let (longitude, latitude) = position(&text).ok_or_else(|| invalid("geo"))?;
                     self.terms
-                        .push((terms::of_position(number, longitude, latitude), 1));
+                        .push((terms::of_position(number, longitude, latitude), Vec::new()));
                 }
             }
             (_, FieldKind::Vector(definition)) => {
@@ -152,35 +165,45 @@ impl Document {
     }
 
     fn add_words(&mut self, schema: &Schema, field: usize, weight: f64, texts: &[Cow<'_, [u8]>]) {
-        let mut counts = Counts::default();
+        let (mut counts, mut position) = (Counts::default(), 0);
         for text in texts {
             if text.is_empty() && schema.fields[field].indexes_empty {
-                counts.add(b"");
+                counts.add(b"", position);
             }
             text::words(text, |word| {
                 if !schema.stop_words.contains(word) {
-                    counts.add(word);
+                    counts.add(word, position);
+                    position += 1;
                 }
             });
+            position += GAP_BETWEEN_TEXTS;
         }
-        for (word, count) in counts.0 {
-            self.length += count;
+        let factor = match schema.format {
+            Format::First => 1,
+            Format::Second => (weight as u64).clamp(1, LENGTH_FACTOR_MAX),
+        };
+        for (word, occurrences) in counts.0 {
+            let count = occurrences.count;
+            self.length += count * factor;
             self.top_frequency = self.top_frequency.max((count as f64 * weight) as u64);
-            self.terms.push((terms::of_word(field, &word), count));
+            self.terms.push((
+                terms::of_word(field, &word),
+                occurrences.encode(schema.format),
+            ));
         }
     }
 }
 
-/// How often each word occurs. It stops growing once the document is too large anyway.
+/// Where each word occurs. It stops growing once the document is too large anyway.
 #[derive(Default)]
-struct Counts(BTreeMap<Vec<u8>, u64>);
+struct Counts(BTreeMap<Vec<u8>, Occurrences>);
 
 impl Counts {
-    fn add(&mut self, word: &[u8]) {
-        if let Some(count) = self.0.get_mut(word) {
-            *count += 1;
+    fn add(&mut self, word: &[u8], position: u64) {
+        if let Some(known) = self.0.get_mut(word) {
+            known.add(position);
         } else if self.0.len() <= POSTINGS_MAX {
-            self.0.insert(word.to_vec(), 1);
+            self.0.entry(word.to_vec()).or_default().add(position);
         }
     }
 }

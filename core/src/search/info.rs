@@ -91,6 +91,7 @@ pub(crate) fn describe(
     ];
     info.push(("cleaning", int(0)));
     info.push(("Index Errors", Reply::fields(errors)));
+    info.push(("index_format", int(schema.format as u64)));
     Reply::fields(info)
 }
 

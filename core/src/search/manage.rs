@@ -8,9 +8,10 @@ use super::arguments::at_most;
 use super::catalog::{Catalog, Definition, Status};
 use super::error::SearchError;
 use super::index::Index;
-use super::schema::Schema;
-use super::upkeep;
+use super::schema::{Format, Schema};
+use super::{refill, upkeep};
 use crate::keyspace::{Db, Failure, Txn, View};
+use crate::level::SEARCH_LEVEL;
 use crate::resp::refusal;
 
 /// The most indexes of a database, and the most aliases of an index. Every write to a key of the
@@ -31,11 +32,7 @@ pub(crate) const UNKNOWN_ALIAS: &str = "Alias does not exist";
 pub(crate) const NEEDS_ONE_SHARD: &str = "ERR search indexes need a cluster without shards";
 
 /// Creates an index and takes the first step of its fill, or revives an equal one that was dropped.
-pub(crate) fn create(
-    txn: &mut Txn<'_>,
-    name: &[u8],
-    schema: Arc<Schema>,
-) -> Result<(), SearchError> {
+pub(crate) fn create(txn: &mut Txn<'_>, name: &[u8], schema: &Schema) -> Result<(), SearchError> {
     if txn.slot_state().is_shared {
         return refusal(NEEDS_ONE_SHARD);
     }
@@ -55,13 +52,10 @@ pub(crate) fn create(
         .iter()
         .position(is_revived)
         .unwrap_or_else(|| {
+            let schema = schema.in_format(Format::at_level(txn.level()));
             catalog.indexes.push(Definition {
-                number: txn.new_index_number(),
-                name: Bytes::copy_from_slice(name),
-                aliases: Vec::new(),
                 is_filling: !schema.skips_initial_scan,
-                schema,
-                status: Status::Visible,
+                ..Definition::new(txn.new_index_number(), Bytes::copy_from_slice(name), schema)
             });
             catalog.indexes.len() - 1
         });
@@ -77,6 +71,14 @@ pub(crate) fn alter(txn: &mut Txn<'_>, name: &[u8], args: &[&[u8]]) -> Result<()
         return refusal(UNKNOWN_INDEX);
     };
     let definition = &mut catalog.indexes[at];
+    refill::abandon(txn, definition)?;
+    // An index that has skipped its first scan gains documents by this one.
+    if !definition.is_filling
+        && !definition.schema.skips_initial_scan
+        && txn.level() >= SEARCH_LEVEL
+    {
+        definition.ready_fields = definition.schema.fields.len();
+    }
     Arc::make_mut(&mut definition.schema).add_fields(args)?;
     definition.is_filling = true;
     let mut index = Index::open(&txn.view(), definition.number)?;
@@ -93,6 +95,7 @@ pub(crate) fn drop_index(txn: &mut Txn<'_>, name: &[u8], deletes: bool) -> Resul
         return refusal(UNKNOWN_TO_DROP);
     };
     let mut dropped = catalog.indexes.remove(at);
+    refill::abandon(txn, &mut dropped)?;
     // An import's next command must find the documents gone, so it cannot wait for steps.
     while deletes && dropped.is_filling && txn.is_replica() {
         upkeep::fill(txn, &mut dropped)?;
@@ -221,10 +224,10 @@ pub(crate) fn restore(
         txn.in_database(db, |txn| {
             let mut catalog = Catalog::edit(txn)?;
             if catalog.position(&definition.name).is_none() {
+                let schema = definition.schema.in_format(Format::at_level(txn.level()));
                 catalog.indexes.push(Definition {
-                    number: txn.new_index_number(),
-                    is_filling: true,
-                    ..definition
+                    aliases: definition.aliases,
+                    ..Definition::new(txn.new_index_number(), definition.name, schema)
                 });
                 catalog.write(txn);
             }

@@ -7,24 +7,28 @@
 //! | part | modules |
 //! | --- | --- |
 //! | what an index covers | `schema`, `definition`, `catalog`, `manage` |
-//! | what it stores | `content`, `document`, `text`, `index`, `upkeep` |
+//! | what it stores | `content`, `document`, `text`, `codes`, `index`, `upkeep`, `refill` |
 //! | requests | `arguments`, `request`, `query`, `aggregate` |
-//! | answers | `evaluate`, `vector`, `results`, `rows`, `inspect`, `info`, `number` |
+//! | answers | `evaluate`, `vector`, `results`, `highlight`, `rows`, `cursor`, `inspect`, `info`, `number` |
 
 pub(crate) mod aggregate;
 mod arguments;
 pub(crate) mod catalog;
+mod codes;
 mod content;
+pub mod cursor;
 mod definition;
 mod document;
 mod error;
 mod evaluate;
+mod highlight;
 mod index;
 pub(crate) mod info;
 pub(crate) mod inspect;
 pub(crate) mod manage;
 mod number;
 mod query;
+mod refill;
 pub(crate) mod request;
 mod results;
 mod rows;
@@ -34,7 +38,7 @@ pub(crate) mod upkeep;
 mod vector;
 
 pub(crate) use error::SearchError;
-pub(crate) use evaluate::Budget;
+pub(crate) use evaluate::{Budget, DEFAULT_TIME};
 pub use info::create_args;
 pub use manage::{Recipe, recipes};
 #[doc(hidden)]

@@ -4,6 +4,9 @@ use crate::resp::number::format_int;
 
 const SIGNIFICANT_DIGITS: i32 = 12;
 
+/// A double holds every integer below this.
+pub(super) const EXACT_MAX: f64 = (1_u64 << 53) as f64;
+
 /// A distance or a computed value: an integer in full, and otherwise like C's `%.12g`.
 pub(crate) fn text(value: f64) -> String {
     if value.is_nan() {

@@ -5,6 +5,7 @@ use bytes::Bytes;
 use super::arguments::{
     Arguments, at_most, bad, is, keyword, shown, unknown, unsupported, unsupported_value,
 };
+use super::highlight::Highlighting;
 use super::query::{Node, Query, Syntax, ranges};
 use super::schema::{FIELDS_MAX, Schema};
 use super::text::Language;
@@ -13,7 +14,7 @@ use crate::keyspace::Kind;
 use crate::resp::{Reply, refusal};
 
 /// The largest offset and the largest count of LIMIT, as in Redis.
-const RESULTS_MAX: usize = 1_000_000;
+pub(crate) const RESULTS_MAX: usize = 1_000_000;
 
 /// The most fields that a request loads from each document.
 pub(super) const RETURNED_MAX: usize = 4 * FIELDS_MAX;
@@ -34,7 +35,11 @@ pub(crate) struct SearchRequest {
     pub(crate) sort: Option<(Bytes, bool)>,
     pub(crate) offset: usize,
     pub(crate) limit: usize,
-    pub(crate) scorer: Scorer,
+    /// `None` if the request names none.
+    pub(crate) scorer: Option<Scorer>,
+    pub(crate) highlighting: Highlighting,
+    /// From dialect 3 on, a path shows the array of its matches.
+    pub(crate) shows_arrays: bool,
     /// Stems the words of the query, in place of the index's language.
     pub(crate) language: Option<Language>,
     /// Zero asks for no limit.
@@ -70,12 +75,14 @@ impl SearchRequest {
         let mut args = Arguments::new(args);
         let text = args.value("the query")?;
         let mut shared = SharedOptions::default();
-        let mut filters = Vec::new();
+        let (mut filters, mut highlighting) = (Vec::new(), Highlighting::default());
         let (mut keys, mut returned, mut sort) = (None, None, None);
         let (mut has_content, mut has_scores, mut has_sort_keys) = (true, false, false);
         let (mut offset, mut limit) = (0, 10);
         while let Some(word) = args.next() {
             match keyword(word).as_str() {
+                "HIGHLIGHT" => highlighting.parse_highlight(&mut args)?,
+                "SUMMARIZE" => highlighting.parse_summarize(&mut args)?,
                 "NOCONTENT" => has_content = false,
                 "WITHSCORES" => has_scores = true,
                 "WITHSORTKEYS" => has_sort_keys = true,
@@ -98,6 +105,17 @@ impl SearchRequest {
                 _ => shared.parse(word, &mut args)?,
             }
         }
+        let shows_arrays = shared.shows_arrays(schema);
+        // Tags or a cut would break JSON text.
+        if highlighting.is_asked_for()
+            && has_content
+            && schema.kind == Kind::Json
+            && (returned.is_none() || shows_arrays)
+        {
+            return refusal(
+                "ERR on JSON, HIGHLIGHT and SUMMARIZE need RETURN and a dialect below 3",
+            );
+        }
         let mut query = Query::parse(text, schema, &shared.syntax)?;
         if !filters.is_empty() {
             filters.insert(0, query.filter);
@@ -118,6 +136,8 @@ impl SearchRequest {
             offset,
             limit,
             scorer: shared.scorer,
+            highlighting,
+            shows_arrays,
             language: shared.language,
             timeout_ms: shared.timeout_ms,
         })
@@ -127,7 +147,7 @@ impl SearchRequest {
 /// The options of both FT.SEARCH and FT.AGGREGATE.
 pub(super) struct SharedOptions<'a> {
     pub(super) syntax: Syntax<'a>,
-    pub(super) scorer: Scorer,
+    pub(super) scorer: Option<Scorer>,
     pub(super) language: Option<Language>,
     pub(super) timeout_ms: Option<u64>,
 }
@@ -140,7 +160,7 @@ impl Default for SharedOptions<'_> {
         };
         Self {
             syntax,
-            scorer: Scorer::default(),
+            scorer: None,
             language: None,
             timeout_ms: None,
         }
@@ -148,6 +168,10 @@ impl Default for SharedOptions<'_> {
 }
 
 impl<'a> SharedOptions<'a> {
+    pub(super) fn shows_arrays(&self, schema: &Schema) -> bool {
+        self.syntax.dialect >= 3 && schema.kind == Kind::Json
+    }
+
     /// Parses the option that starts with `word`, or refuses it.
     pub(super) fn parse(&mut self, word: &[u8], args: &mut Arguments<'a>) -> Result<(), Reply> {
         match keyword(word).as_str() {
@@ -161,12 +185,12 @@ impl<'a> SharedOptions<'a> {
                 self.syntax.text_fields = (!names.is_empty()).then(|| names.to_vec());
             }
             "DIALECT" => match args.count("DIALECT")? {
-                dialect @ (1 | 2) => self.syntax.dialect = dialect as u8,
+                dialect @ 1..=4 => self.syntax.dialect = dialect as u8,
                 dialect => return Err(unsupported(&format!("DIALECT {dialect}"))),
             },
             "SCORER" => {
                 let name = args.value("SCORER")?;
-                self.scorer = match keyword(name).as_str() {
+                self.scorer = Some(match keyword(name).as_str() {
                     "BM25STD" => Scorer::Bm25Std,
                     "BM25" => Scorer::Bm25,
                     "TFIDF" => Scorer::TfIdf,
@@ -174,7 +198,7 @@ impl<'a> SharedOptions<'a> {
                     "DISMAX" => Scorer::DisMax,
                     "DOCSCORE" => Scorer::DocScore,
                     _ => return Err(unsupported_value("SCORER", name)),
-                };
+                });
             }
             "LANGUAGE" => {
                 let name = args.value("LANGUAGE")?;
@@ -187,6 +211,7 @@ impl<'a> SharedOptions<'a> {
             },
             // Totals are always exact, which both allow.
             "WITHCOUNT" | "WITHOUTCOUNT" => {}
+            "SLOP" if args.accept("-1") => {}
             option @ ("HIGHLIGHT" | "SUMMARIZE" | "SLOP" | "INORDER" | "EXPANDER" | "PAYLOAD"
             | "WITHPAYLOADS" | "EXPLAINSCORE" | "WITHCURSOR" | "WITHSCHEMA") => {
                 return Err(unsupported(option));
@@ -322,7 +347,7 @@ mod tests {
         let request = parse("*").unwrap();
         assert_eq!(
             (request.offset, request.limit, request.scorer),
-            (0, 10, Scorer::Bm25Std)
+            (0, 10, None)
         );
         assert!(request.has_content && !request.has_scores && request.returned.is_none());
         assert!(!parse("* RETURN 0").unwrap().has_content);
@@ -350,7 +375,7 @@ mod tests {
             (request.offset, request.limit, request.timeout_ms),
             (1, 3, Some(50))
         );
-        assert!(request.has_scores && request.scorer == Scorer::TfIdf);
+        assert!(request.has_scores && request.scorer == Some(Scorer::TfIdf));
         assert_eq!(request.query.nearest.unwrap().probe.vector, "abcd");
     }
 
@@ -381,12 +406,10 @@ mod tests {
     #[test]
     fn bad_and_unsupported_options_are_refused_by_name() {
         for option in [
-            "HIGHLIGHT",
-            "SUMMARIZE",
             "SLOP",
             "INORDER",
             "WITHPAYLOADS",
-            "DIALECT 3",
+            "DIALECT 5",
             "SCORER HAMMING",
             "LANGUAGE chinese",
             "FORMAT EXPAND",

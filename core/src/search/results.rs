@@ -5,11 +5,12 @@ use std::cmp::Ordering;
 use bytes::Bytes;
 
 use super::catalog::Definition;
-use super::content::Content;
+use super::content::{Content, Loaded};
 use super::error::SearchError;
-use super::evaluate::{Budget, Hit, Need, Searcher};
+use super::evaluate::{Budget, Hit, Matches, Need, Searcher};
 use super::index::{SortValue, Summary};
 use super::number;
+use super::query::Node;
 use super::request::SearchRequest;
 use crate::allowance;
 use crate::keyspace::{Kind, View};
@@ -21,7 +22,7 @@ pub(super) struct ResultRow {
     pub(super) key: Option<Bytes>,
     pub(super) score: Option<f64>,
     pub(super) sort_key: Option<Reply>,
-    pub(super) fields: Option<Vec<(Bytes, Reply)>>,
+    pub(super) fields: Option<Vec<(Reply, Reply)>>,
 }
 
 /// A match with what it is ordered by.
@@ -43,29 +44,16 @@ pub(crate) fn search(
     } else {
         request.offset + request.limit
     };
-    let is_scored = wanted > 0 && (request.has_scores || request.sort.is_none());
-    let searcher = Searcher::new(
-        view,
-        definition,
-        budget,
-        is_scored.then_some(request.scorer),
-    )?
-    .stemming_in(request.language);
-    let is_in_index_order = request.keys.is_none() && (wanted == 0 || request.sort.is_none());
-    let first = if is_in_index_order {
-        searcher.first_matches(&request.query, wanted)?
-    } else {
-        None
-    };
-    let (total, hits) = match first {
-        Some(first) => first,
-        None => {
-            let hits = searcher.matches(&request.query, request.keys.as_deref())?;
-            (hits.len() as u64, hits)
-        }
-    };
-    let mut rows = Vec::new();
-    let best = best(&searcher, request, &hits, wanted)?;
+    // Filters alone are not ranked unasked, so that their first page needs no further matches.
+    let is_ranked =
+        request.sort.is_none() && (request.scorer.is_some() || request.query.asks_for_ranking());
+    let scorer = (wanted > 0 && (request.has_scores || is_ranked))
+        .then(|| request.scorer.unwrap_or_default());
+    let searcher = Searcher::new(view, definition, budget, scorer)?.stemming_in(request.language);
+    let mut matches = searcher.matches(&request.query, request.keys.as_deref())?;
+    let has_one_score = scorer.is_none() || request.query.filter == Node::All;
+    let best = best(&searcher, request, &mut matches, wanted, has_one_score)?;
+    let (total, mut rows) = (matches.total()?, Vec::new());
     let page = best.get(request.offset..).unwrap_or_default();
     let need = match request.returned {
         _ if !request.has_content => Need::Summary,
@@ -82,23 +70,28 @@ pub(crate) fn search(
 fn best(
     searcher: &Searcher<'_>,
     request: &SearchRequest,
-    hits: &[Hit],
+    matches: &mut Matches<'_>,
     count: usize,
+    has_one_score: bool,
 ) -> Result<Vec<Ranked>, SearchError> {
     if count == 0 {
         return Ok(Vec::new());
     }
     let order = |left: &Ranked, right: &Ranked| compare(request, left, right);
-    let (mut best, mut text_bytes) = (Vec::new(), 0);
+    let (mut best, mut text_bytes, mut is_cut) = (Vec::new(), 0, false);
     let bytes_of = |ranked: &Ranked| match &ranked.value {
         Some(SortValue::Text(text)) => text.len(),
         _ => 0,
     };
     let mut offer = |ranked: Ranked| {
+        if is_cut && order(&ranked, &best[count - 1]).is_gt() {
+            return Ok(());
+        }
         text_bytes += bytes_of(&ranked);
         best.push(ranked);
         if best.len() >= 2 * count.max(64) {
-            best.select_nth_unstable_by(count, order);
+            best.select_nth_unstable_by(count - 1, order);
+            is_cut = true;
             best.truncate(count);
             text_bytes = best.iter().map(bytes_of).sum();
         }
@@ -112,24 +105,33 @@ fn best(
         .and_then(|nearest| nearest.probe.distance_name.as_ref());
     let name = request.sort.as_ref().map(|(name, _)| name).or(nearest);
     let is_distance = name.is_some_and(|name| request.query.distance_names().contains(&name));
-    match name
+    let field = name
         .and_then(|name| searcher.schema.find(name))
-        .filter(|_| !is_distance)
+        .filter(|_| !is_distance);
+    let mut needed = if name.is_none() && has_one_score {
+        count
+    } else {
+        usize::MAX
+    };
+    while needed > 0
+        && let Some(hits) = matches.next_block()?
     {
-        Some(field) => searcher.summaries(hits, Need::Summary, |hit, summary: Summary<'_>| {
-            offer(Ranked {
-                hit,
-                value: searcher.sort_value(hit.number, &summary, field)?,
-            })
-        })?,
-        None => {
-            for &hit in hits {
-                let distance = name.and_then(|name| searcher.distance(name, hit.number));
+        needed = needed.saturating_sub(hits.len());
+        if let Some(field) = field {
+            searcher.summaries(&hits, Need::Summary, |hit, summary: Summary<'_>| {
                 offer(Ranked {
                     hit,
-                    value: distance.map(SortValue::Number),
-                })?;
-            }
+                    value: searcher.sort_value(hit.number, &summary, field)?,
+                })
+            })?;
+            continue;
+        }
+        for hit in hits {
+            let distance = name.and_then(|name| searcher.distance(name, hit.number));
+            offer(Ranked {
+                hit,
+                value: distance.map(SortValue::Number),
+            })?;
         }
     }
     best.sort_unstable_by(order);
@@ -187,7 +189,7 @@ fn load(
         key: Some(key),
         score: request.has_scores.then_some(ranked.hit.score),
         sort_key,
-        fields,
+        fields: fields.map(super::cursor::pairs),
     })
 }
 
@@ -198,13 +200,21 @@ fn load_fields(
     content: &Content<'_>,
 ) -> Result<Vec<(Bytes, Reply)>, SearchError> {
     let (mut fields, mut bytes) = (Vec::new(), 0);
+    let marked = |name: &[u8], text| {
+        request
+            .highlighting
+            .apply(searcher, &request.query, name, text)
+    };
     let mut add = |identifier: &[u8], name: &Bytes| {
-        let value = match searcher.distance(identifier, number) {
-            Some(distance) => Some(number::text(distance).into()),
-            None => content.load(identifier, searcher.schema)?,
+        let loaded = match searcher.distance(identifier, number) {
+            Some(distance) => Some(Loaded::Text(number::text(distance).into())),
+            None => content.load(identifier, searcher.schema, request.shows_arrays)?,
         };
-        bytes += value.as_ref().map_or(0, Bytes::len);
-        fields.extend(value.map(|value| (name.clone(), Reply::Bulk(value))));
+        if let Some(text) = loaded.map(Loaded::into_text) {
+            let text = text.map(|text| marked(identifier, text)).transpose()?;
+            bytes += text.as_ref().map_or(0, Bytes::len);
+            fields.push((name.clone(), Reply::from(text)));
+        }
         allowance::reserve(0).map_err(Reply::from)?;
         searcher.budget.spend(64)?;
         searcher.budget.allow(bytes)
@@ -227,8 +237,11 @@ fn load_fields(
         add(name, name)?;
     }
     let shown = fields.len();
-    for (name, value) in content.load_all()? {
+    for (name, value) in content.load_all(request.shows_arrays)? {
         if !fields[..shown].iter().any(|(known, _)| *known == name) {
+            let value = marked(&name, value)?;
+            bytes += value.len();
+            searcher.budget.allow(bytes)?;
             fields.push((name, Reply::Bulk(value)));
         }
     }
@@ -238,15 +251,11 @@ fn load_fields(
 pub(super) fn reply(total: u64, rows: Vec<ResultRow>, protocol: Protocol) -> Reply {
     let total = Reply::Int(total as i64);
     let parts = |row: ResultRow| {
-        let named = |(name, value)| (Reply::Bulk(name), value);
-        let fields = row
-            .fields
-            .map(|fields| Reply::Map(fields.into_iter().map(named).collect()));
         let parts = [
             ("id", row.key.map(Reply::Bulk)),
             ("score", row.score.map(Reply::Double)),
             ("sortkey", row.sort_key),
-            ("extra_attributes", fields),
+            ("extra_attributes", row.fields.map(Reply::Map)),
         ];
         parts
             .into_iter()

@@ -2,20 +2,22 @@
 
 use bytes::Bytes;
 
-use super::aggregate::{Aggregate, Match, PipelineError};
+use super::aggregate::{Aggregate, Match};
 use super::catalog::Definition;
-use super::content::Content;
+use super::content::{Content, Loaded};
+use super::cursor::{CursorSink, FirstPage};
 use super::error::SearchError;
 use super::evaluate::{Budget, Hit, Need, Searcher};
-use super::results::{ResultRow, reply};
-use crate::keyspace::{Failure, View};
+use super::index::{SortValue, Summary};
+use super::number;
+use crate::keyspace::View;
 use crate::resp::{Protocol, Reply};
 
 /// A match whose document is read only if a step needs it.
 struct Matched<'m, 'a> {
     searcher: &'m Searcher<'a>,
     hit: Hit,
-    key: &'m [u8],
+    summary: Summary<'m>,
     content: Option<Content<'a>>,
 }
 
@@ -25,46 +27,75 @@ pub(crate) fn aggregate(
     request: &Aggregate,
     budget: &Budget<'_>,
     protocol: Protocol,
+    cursor: Option<&dyn CursorSink>,
 ) -> Result<Reply, SearchError> {
     let scorer = request.adds_scores.then_some(request.scorer);
     let searcher = &Searcher::new(view, definition, budget, scorer)?.stemming_in(request.language);
-    let hits = searcher.matches(&request.query, None)?;
-    let mut pipeline = request.start(budget.room());
-    searcher.summaries(&hits, Need::Record, |hit, summary| {
-        searcher.spend_on_document()?;
-        let (key, content) = (summary.key, None);
-        Ok(pipeline.push(&mut Matched {
-            searcher,
-            hit,
-            key,
-            content,
-        })?)
-    })?;
-    let (total, rows) = pipeline.finish(|| budget.check_time())?;
-    let rows = rows.into_iter().map(|fields| ResultRow {
-        fields: Some(fields),
-        ..ResultRow::default()
-    });
-    let all = reply(total, rows.collect(), protocol);
-    Ok(if request.has_cursor {
-        Reply::Array(vec![all, Reply::Int(0)])
+    let mut matches = searcher.matches(&request.query, None)?;
+    let mut page = FirstPage::new(request.cursor, cursor, budget.room());
+    let output = &mut |row| page.add(row);
+    let mut pipeline = request.start(budget.room(), output);
+    let need = if request.reads_documents() {
+        Need::Record
     } else {
-        all
-    })
+        Need::Summary
+    };
+    // Returns whether more matches are needed.
+    let mut push = |hits: &[Hit]| {
+        searcher.summaries(hits, need, |hit, summary| {
+            if pipeline.is_satisfied() {
+                return Ok(());
+            }
+            searcher.spend_on_document()?;
+            pipeline.push(&mut Matched {
+                searcher,
+                hit,
+                summary,
+                content: None,
+            })
+        })?;
+        Ok::<_, SearchError>(!pipeline.is_satisfied())
+    };
+    if let Some(name) = request
+        .query
+        .nearest
+        .as_ref()
+        .and_then(|knn| knn.probe.distance_name.as_ref())
+    {
+        let mut nearest = Vec::new();
+        while let Some(hits) = matches.next_block()? {
+            nearest.extend(
+                hits.into_iter()
+                    .map(|hit| (searcher.distance(name, hit.number).unwrap_or(0.0), hit)),
+            );
+        }
+        nearest.sort_by(|left, right| left.0.total_cmp(&right.0));
+        let mut nearest = searcher.reading_ahead(&nearest, |(_, hit)| hit.number, need);
+        while let Some((_, hit)) = nearest.next()
+            && push(&[*hit])?
+        {}
+    } else {
+        while let Some(hits) = matches.next_block()?
+            && push(&hits)?
+        {}
+    }
+    let total = pipeline.finish(matches.total()?, || budget.check_time())?;
+    Ok(page.finish(total, &definition.schema, protocol))
 }
 
 impl<'a> Matched<'_, 'a> {
-    fn content(&mut self) -> Result<Option<&Content<'a>>, Failure> {
-        if self.content.is_none() {
-            self.content = self.searcher.open(self.key)?;
-        }
-        Ok(self.content.as_ref())
+    fn content(&mut self) -> Result<&Content<'a>, SearchError> {
+        let content = self
+            .content
+            .take()
+            .map_or_else(|| self.searcher.content(self.summary.key), Ok)?;
+        Ok(self.content.insert(content))
     }
 }
 
 impl Match for Matched<'_, '_> {
-    fn key(&mut self) -> Result<Bytes, Failure> {
-        Ok(Bytes::copy_from_slice(self.key))
+    fn key(&self) -> Bytes {
+        Bytes::copy_from_slice(self.summary.key)
     }
 
     fn score(&self) -> f64 {
@@ -75,22 +106,33 @@ impl Match for Matched<'_, '_> {
         self.searcher.distance(name, self.hit.number)
     }
 
-    fn load(&mut self, name: &[u8]) -> Result<Option<Bytes>, Failure> {
+    fn sortable(&mut self, field: usize) -> Result<Option<Loaded>, SearchError> {
+        Ok(
+            match self
+                .searcher
+                .sort_value(self.hit.number, &self.summary, field)?
+            {
+                Some(SortValue::Text(text)) => Some(Loaded::Text(text.into())),
+                Some(SortValue::Number(value))
+                    if value == 0.0 || (1e-4..number::EXACT_MAX).contains(&value.abs()) =>
+                {
+                    Some(Loaded::Number(value, value.to_string().into()))
+                }
+                // It needs an exponent, or the document has more digits.
+                Some(SortValue::Number(_)) => {
+                    self.load(&self.searcher.schema.fields[field].name, false)?
+                }
+                None => None,
+            },
+        )
+    }
+
+    fn load(&mut self, name: &[u8], as_array: bool) -> Result<Option<Loaded>, SearchError> {
         let schema = self.searcher.schema;
-        self.content()?
-            .map_or(Ok(None), |content| content.load(name, schema))
+        Ok(self.content()?.load(name, schema, as_array)?)
     }
 
-    fn load_all(&mut self) -> Result<Vec<(Bytes, Bytes)>, Failure> {
-        self.content()?.map_or(Ok(Vec::new()), Content::load_all)
-    }
-}
-
-impl From<PipelineError> for SearchError {
-    fn from(error: PipelineError) -> Self {
-        match error {
-            PipelineError::Refused(reply) => reply.into(),
-            PipelineError::Failed(failure) => failure.into(),
-        }
+    fn load_all(&mut self, as_array: bool) -> Result<Vec<(Bytes, Bytes)>, SearchError> {
+        Ok(self.content()?.load_all(as_array)?)
     }
 }

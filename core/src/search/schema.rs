@@ -5,12 +5,15 @@ use bytes::Bytes;
 use super::text::{Language, StopWords};
 use crate::json::Path;
 use crate::keyspace::Kind;
+use crate::level::{DOCUMENTS_LEVEL, SEARCH_LEVEL};
 
 /// The most fields of an index. A field's number must fit 15 bits.
 pub(crate) const FIELDS_MAX: usize = 1024;
 
 #[derive(Debug, Clone)]
 pub(crate) struct Schema {
+    /// The catalog stores it beside the arguments.
+    pub(crate) format: Format,
     /// `Hash` or `Json`.
     pub(crate) kind: Kind,
     /// At least one. The empty prefix covers every key.
@@ -22,6 +25,34 @@ pub(crate) struct Schema {
     pub(crate) skips_initial_scan: bool,
     /// A field's position is its number in the stored index, so FT.ALTER only appends.
     pub(crate) fields: Vec<Field>,
+}
+
+/// The rules by which an index reads documents, and the layout of its trees.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Format {
+    First = 1,
+    /// It adds the positions of words and the codes of vectors. A null is not missing, a length counts
+    /// weights, and a JSON tag keeps its spaces.
+    Second = 2,
+}
+
+impl Format {
+    /// The format of new indexes.
+    pub(crate) fn at_level(level: u16) -> Self {
+        if level < SEARCH_LEVEL {
+            Format::First
+        } else {
+            Format::Second
+        }
+    }
+
+    /// The feature level whose rules for paths it keeps.
+    pub(crate) fn level(self) -> u16 {
+        match self {
+            Format::First => DOCUMENTS_LEVEL,
+            Format::Second => SEARCH_LEVEL,
+        }
+    }
 }
 
 #[derive(Debug, Clone)]
@@ -66,9 +97,9 @@ pub(crate) struct VectorField {
     pub(crate) element: Element,
     pub(crate) dimensions: usize,
     pub(crate) metric: Metric,
-    /// `FLAT` or `HNSW`. Only reported, since every search is exact.
+    /// `FLAT` or `HNSW`. The latter allows approximate answers.
     pub(crate) algorithm: &'static str,
-    /// The algorithm's parameters, by their names in FT.INFO. Only reported.
+    /// The algorithm's parameters, by their names in FT.INFO. Only `ef_runtime` has an effect.
     pub(crate) parameters: Vec<(&'static str, Bytes)>,
 }
 
@@ -89,6 +120,13 @@ pub(crate) enum Metric {
 }
 
 impl Schema {
+    pub(crate) fn in_format(&self, format: Format) -> Schema {
+        Schema {
+            format,
+            ..self.clone()
+        }
+    }
+
     pub(crate) fn covers(&self, key: &[u8]) -> bool {
         self.prefixes.iter().any(|prefix| key.starts_with(prefix))
     }

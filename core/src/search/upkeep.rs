@@ -7,13 +7,14 @@ use super::catalog::{Catalog, Definition, Status};
 use super::content::Content;
 use super::document::{Document, Effort};
 use super::index::{IDS, Index};
+use super::refill;
 use crate::keyspace::{Failure, RecordMeta, Txn, View};
 use crate::work::uncounted;
 
 /// The work of passing a record in a scan. A unit takes about a quarter of a microsecond.
 const RECORD_WORK: usize = 2;
 /// The work of reading a document and finding it in an index.
-const DOCUMENT_WORK: usize = 32;
+pub(super) const DOCUMENT_WORK: usize = 32;
 /// The work of writing one posting.
 const POSTING_WORK: usize = 16;
 /// This many bytes of a scanned record, or bytes or elements of a vector, count as a unit.
@@ -26,14 +27,14 @@ const SPLIT_BYTES_PER_WORK: usize = 4;
 const VISITS_PER_WORK: usize = 8;
 
 /// A step of a fill or of a deletion ends after this much work. Other writes wait for one step.
-const STEP_WORK: usize = 40_000;
+pub(super) const STEP_WORK: usize = 40_000;
 
 /// An entry removes no more expired keys after this much work. It exceeds what its commands may do,
 /// so that expiry keeps up.
 const EXPIRY_WORK: usize = 200_000;
 
 /// The most documents that a fill takes from one scan, and a deletion from its index.
-const DOCUMENTS_PER_ROUND: usize = 64;
+pub(super) const DOCUMENTS_PER_ROUND: usize = 64;
 
 /// How long a dropped index can be revived. Some programs drop and create theirs at every start.
 const REVIVAL_MS: u64 = 60_000;
@@ -54,7 +55,12 @@ fn follow_touched(txn: &mut Txn<'_>) -> Result<usize, Failure> {
     touched.dedup();
     for of_database in touched.chunk_by(|left, right| left.0 == right.0) {
         txn.in_database(of_database[0].0, |txn| {
-            for definition in &Catalog::read(&txn.view())?.indexes {
+            let catalog = Catalog::read(&txn.view())?;
+            let refills = catalog
+                .indexes
+                .iter()
+                .filter_map(|index| index.refill.as_deref());
+            for definition in catalog.indexes.iter().chain(refills) {
                 let keys = of_database.iter().map(|(_, key)| &key[..]);
                 work += uncounted(|| reconcile(txn, definition, keys))?;
             }
@@ -84,7 +90,7 @@ fn reconcile<'k>(
     Ok(work)
 }
 
-fn reconcile_key(
+pub(super) fn reconcile_key(
     index: &mut Index<'_>,
     definition: &Definition,
     view: &View<'_>,
@@ -139,12 +145,13 @@ pub fn remove_due(txn: &mut Txn<'_>, from_ms: u64, max: usize) -> Result<Expiry,
 }
 
 /// The replicated time from which [`step`] has work. With `may_grow` false, fills do not count.
-pub fn next_step_ms(view: &View<'_>, may_grow: bool) -> Result<Option<u64>, Failure> {
+pub fn next_step_ms(view: &View<'_>, level: u16, may_grow: bool) -> Result<Option<u64>, Failure> {
     let mut times = Vec::new();
     for view in view.databases_in_use()? {
         let catalog = Catalog::read(&view)?;
         let indexes = catalog.indexes.iter();
         times.extend(indexes.filter_map(|index| step_ms(index, may_grow)).min());
+        times.extend((may_grow && refill::next(&catalog, level).is_some()).then_some(0));
     }
     Ok(times.into_iter().min())
 }
@@ -171,6 +178,7 @@ pub(crate) fn step(txn: &mut Txn<'_>, may_grow: bool) -> Result<(), Failure> {
                 .indexes
                 .iter()
                 .filter(is_due)
+                .chain(refill::next(&catalog, txn.level()).filter(|_| may_grow))
                 .map(|index| (db, index.clone())),
         );
     }
@@ -181,6 +189,7 @@ pub(crate) fn step(txn: &mut Txn<'_>, may_grow: bool) -> Result<(), Failure> {
     txn.in_database(db, |txn| match definition.status {
         Status::Dropped { .. } => discard(txn, definition.number),
         Status::Deleting => delete_documents(txn, definition.number).map(drop),
+        Status::Visible if !definition.is_filling => refill::step(txn, definition),
         Status::Visible => {
             fill(txn, &mut definition)?;
             if !definition.is_filling {

@@ -133,6 +133,15 @@ fn sum<T: Number, U: Copy>(left: &[T], right: &[U], term: impl Fn(T, U) -> T) ->
     sums.into_iter().chain(rest).map(Into::<f64>::into).sum()
 }
 
+pub(super) fn numbers(element: Element, vector: &[u8]) -> Vec<f64> {
+    match element {
+        Element::Float32 => unpack(vector, |bytes| f32::from_le_bytes(bytes).into()),
+        Element::Float16 => unpack(vector, |bytes| read_float16(bytes).into()),
+        Element::BFloat16 => unpack(vector, |bytes| read_bfloat16(bytes).into()),
+        Element::Float64 => unpack(vector, f64::from_le_bytes),
+    }
+}
+
 fn unpack<T, const N: usize>(vector: &[u8], read: impl Fn([u8; N]) -> T) -> Vec<T> {
     vector
         .as_chunks::<N>()

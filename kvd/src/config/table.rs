@@ -317,6 +317,9 @@ settings! {
         /// The leader replies BUSY to writes while a script has run for longer; 0 lets them wait
         busy_reply_threshold: Duration = Duration::from_secs(5), Time(MILLISECOND, 0..=I64_MAX),
             Live;
+        /// Answer KNN queries on HNSW fields from one-bit codes. That is far faster, but may miss a few
+        /// of the nearest vectors
+        approximate_hnsw: bool = false, Bool, Switch, Live;
     }
     "Monitoring" {
         /// Address to serve the status page, /metrics, /livez, /readyz, /stopz and /v1/status on.

@@ -21,15 +21,20 @@ use crate::push::Audience;
 
 pub(super) enum Data<'e, 'a> {
     Txn(&'e mut Txn<'a>, Box<LongSavepoint>),
-    /// With the database that the script has selected.
-    View(&'e View<'a>, Db),
+    View {
+        view: &'e View<'a>,
+        /// The database that the script has selected.
+        db: Db,
+        /// The setting `approximate-hnsw`.
+        approximates: bool,
+    },
 }
 
 impl Data<'_, '_> {
     pub(super) fn redis(&self) -> Redis {
         match self {
             Data::Txn(txn, _) => Redis::at(txn.level()),
-            Data::View(view, _) => view.redis(),
+            Data::View { view, .. } => view.redis(),
         }
     }
 
@@ -39,7 +44,7 @@ impl Data<'_, '_> {
     ) -> Result<T, Failure> {
         match self {
             Data::Txn(txn, _) => read(&txn.view()),
-            Data::View(view, db) => view.in_database(*db, read)?,
+            Data::View { view, db, .. } => view.in_database(*db, read)?,
         }
     }
 }

@@ -1,5 +1,8 @@
 //! `redis.call`: which commands a script may run, and how they execute.
 
+use std::time::Duration;
+
+use kvd_core::command::data::search::{QueryContext, run_query, still_filling};
 use kvd_core::command::{self, Action, Call, Effect, Failure, Flags, Kind, Spec, slots};
 use kvd_core::keyspace::Verdict;
 use kvd_core::level::Redis;
@@ -70,6 +73,7 @@ impl Execution<'_, '_> {
             }
         }
         let reply = match spec.kind {
+            Kind::Read(_) if spec.is_query() => self.query(spec, &call, protocol)?,
             Kind::Read(_) => self
                 .data
                 .read(|view| command::run_read(spec, &call, view).map_err(Failure::Engine))?,
@@ -108,6 +112,32 @@ impl Execution<'_, '_> {
             return Err(denial.error_in_script(&caller.user, self.dialect.follows));
         }
         user.check_sort(spec, args)
+    }
+
+    /// All writes wait for a script that may write, so only one on a view may search.
+    fn query(&self, spec: &Spec, call: &Call<'_>, protocol: Protocol) -> Result<Reply, Failure> {
+        let Data::View { approximates, .. } = self.data else {
+            return refusal(
+                "ERR a search query is not allowed in a script that may write; use EVAL_RO",
+            );
+        };
+        let began = Instant::now();
+        let context = QueryContext {
+            protocol,
+            user: self.caller.as_ref().map(|(_, user)| &**user),
+            // The query ends with its script.
+            elapsed: &|| {
+                self.budget
+                    .check()
+                    .map_or(Duration::MAX, |()| began.elapsed())
+            },
+            approximates,
+            cursor: None,
+        };
+        let reply = self
+            .data
+            .read(|view| run_query(spec, call, view, context).map_err(Failure::Engine))?;
+        Ok(reply.unwrap_or_else(still_filling))
     }
 
     fn write(&mut self, spec: &Spec, call: &Call<'_>) -> Result<Reply, Failure> {
@@ -152,7 +182,7 @@ impl Execution<'_, '_> {
                 Action::Select(db) => {
                     match &mut self.data {
                         Data::Txn(txn, _) => txn.select(db),
-                        Data::View(_, selected) => *selected = db,
+                        Data::View { db: selected, .. } => *selected = db,
                     }
                     Reply::Ok
                 }

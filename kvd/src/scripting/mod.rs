@@ -129,14 +129,24 @@ impl Scripts {
         call: &Call<'_>,
         context: ScriptContext<'_>,
         view: &View<'_>,
+        approximates: bool,
     ) -> storage::Result<(Reply, ScriptReads)> {
         let allowance = Allowance {
             bytes: call.room,
             reserve: &|_| false,
             cancelled: None,
         };
-        let (reply, effects) =
-            self.execute(spec, call, context, Data::View(view, view.db()), allowance)?;
+        let (reply, effects) = self.execute(
+            spec,
+            call,
+            context,
+            Data::View {
+                view,
+                db: view.db(),
+                approximates,
+            },
+            allowance,
+        )?;
         Ok((reply, effects.reads))
     }
 

@@ -10,6 +10,7 @@ mod clients;
 mod cluster;
 mod config;
 mod connection;
+mod cursors;
 mod cut_off;
 mod download;
 mod first_users;
@@ -78,6 +79,7 @@ impl RespServer {
         clients.spawn_until_stopped(parts.sentinel.clone().watch_leader());
         clients.spawn_until_stopped(parts.sentinel.clone().watch_members());
         clients.spawn_until_stopped(info::sample_gauges(self.shared.clone()));
+        clients.spawn_until_stopped(self.shared.reader.cursors().clone().expire());
         env::spawn(parts.cut_off.clone().watch_quorum());
     }
 

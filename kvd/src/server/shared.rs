@@ -7,6 +7,7 @@ use super::backups::Backups;
 use super::blocked::BlockedClients;
 use super::clients::{ClientEntry, Clients};
 use super::config::{Configurator, fit_maxclients};
+use super::cursors::Cursors;
 use super::cut_off::CutOff;
 use super::download::Downloads;
 use super::host::Host;
@@ -83,6 +84,7 @@ impl Shared {
             host: host.clone(),
             scripts: scripts.clone(),
             access: node.access.clone(),
+            cursors: Cursors::new(replies.spool.clone()).into(),
             replies: replies.clone(),
         };
         let reader = Reader::new(

@@ -35,6 +35,7 @@ fn prepared(args: &[&[u8]]) -> Result<&'static Spec, Reply> {
         Some(Action::ConfigureSync(_) | Action::NoEvict(_) | Action::NoTouch(_)) => Err(Reply::Ok),
         Some(Action::Art) => Err(command::session::server::art(crate::level::Redis::NEWEST)),
         Some(Action::Modules) => Err(command::module_list(crate::level::FEATURE_LEVEL)),
+        Some(Action::SearchSettings(pairs)) => Err(Reply::Map(pairs)),
         Some(Action::Sync) => Err(command::session::sync::refusal()),
         Some(action @ (Action::WaitAof { .. } | Action::Kill(..))) => {
             Err(Reply::simple(format!("{action:?}")))

@@ -67,6 +67,7 @@ const FAMILIES: &[&[Spec]] = &[
     super::data::sort::ROWS,
     super::data::search::ROWS,
     super::data::search::query::ROWS,
+    super::data::search::session::ROWS,
     super::session::pubsub::ROWS,
     super::replicated::eval::ROWS,
     super::replicated::once::ROWS,

@@ -36,6 +36,14 @@ impl<'a> Groups<'a> {
     /// A row joins a group for each item of a list.
     pub(super) fn add(&mut self, row: &Row, budget: &mut Budget) -> Result<(), Reply> {
         let columns = &self.grouping.columns;
+        // A key of one value is found without a copy.
+        if let [column] = columns[..]
+            && let Some(reducers) = self.groups.get_mut(&row.values[column..=column])
+        {
+            return reducers
+                .iter_mut()
+                .try_for_each(|reducer| reducer.add(&row.values, budget));
+        }
         let choices = || columns.iter().map(|&column| row.values[column].items());
         let count = choices().fold(1, |count: usize, items| {
             count.saturating_mul(items.len().max(1))

@@ -13,13 +13,14 @@ mod value;
 
 use bytes::Bytes;
 
+use super::content::Loaded;
+use super::cursor::CursorOptions;
+use super::error::SearchError;
 use super::query::Query;
 use super::request::Scorer;
 use super::text::Language;
-use crate::keyspace::Failure;
-use crate::resp::Reply;
 
-pub(crate) use pipeline::Pipeline;
+pub(crate) use pipeline::{Fields, Pipeline};
 
 #[derive(Debug)]
 pub(crate) struct Aggregate {
@@ -29,47 +30,41 @@ pub(crate) struct Aggregate {
     pub(crate) adds_scores: bool,
     /// Stems the words of the query, in place of the index's language.
     pub(crate) language: Option<Language>,
-    /// WITHCURSOR. The first reply has all rows and a finished cursor, so no member keeps any state.
-    pub(crate) has_cursor: bool,
+    pub(crate) cursor: Option<CursorOptions>,
     /// Zero asks for no limit.
     pub(crate) timeout_ms: Option<u64>,
     plan: plan::Plan,
 }
 
 impl Aggregate {
+    /// Whether a row needs more than the index has.
+    pub(crate) fn reads_documents(&self) -> bool {
+        self.plan.loads_all
+            || self
+                .plan
+                .sources
+                .iter()
+                .any(|source| matches!(source, plan::Source::Field { .. }))
+    }
+
     /// A pipeline that fails if what it keeps exceeds `bytes_max`.
-    pub(crate) fn start(&self, bytes_max: usize) -> Pipeline<'_> {
-        Pipeline::new(&self.plan, bytes_max)
+    pub(crate) fn start<'a>(
+        &'a self,
+        bytes_max: usize,
+        output: pipeline::Output<'a>,
+    ) -> Pipeline<'a> {
+        Pipeline::new(&self.plan, bytes_max, output)
     }
 }
 
 /// A document that the query matches.
 pub(crate) trait Match {
-    fn key(&mut self) -> Result<Bytes, Failure>;
+    fn key(&self) -> Bytes;
     fn score(&self) -> f64;
     fn distance(&self, name: &[u8]) -> Option<f64>;
+    /// The value that a SORTABLE field sorts by.
+    fn sortable(&mut self, field: usize) -> Result<Option<Loaded>, SearchError>;
     /// A field of the schema by its name, or else a hash field or a JSON path.
-    fn load(&mut self, name: &[u8]) -> Result<Option<Bytes>, Failure>;
-    fn load_all(&mut self) -> Result<Vec<(Bytes, Bytes)>, Failure>;
-}
-
-/// Why a pipeline has no result.
-#[derive(Debug)]
-pub(crate) enum PipelineError {
-    /// The answer to the client: a value did not suit its expression, or a limit was passed.
-    Refused(Reply),
-    /// A document could not be read.
-    Failed(Failure),
-}
-
-impl From<Reply> for PipelineError {
-    fn from(reply: Reply) -> Self {
-        PipelineError::Refused(reply)
-    }
-}
-
-impl From<Failure> for PipelineError {
-    fn from(failure: Failure) -> Self {
-        PipelineError::Failed(failure)
-    }
+    fn load(&mut self, name: &[u8], as_array: bool) -> Result<Option<Loaded>, SearchError>;
+    fn load_all(&mut self, as_array: bool) -> Result<Vec<(Bytes, Bytes)>, SearchError>;
 }

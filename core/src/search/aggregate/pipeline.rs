@@ -2,15 +2,21 @@
 
 use bytes::Bytes;
 
+use super::Match;
 use super::expression::Expression;
 use super::group::Groups;
 use super::plan::{Plan, Source, Step};
 use super::sort::Sorter;
 use super::value::{Budget, Row, Value};
-use super::{Match, PipelineError};
-use crate::keyspace::Failure;
 use crate::resp::Reply;
-use crate::resp::number::parse_double;
+use crate::search::content::Loaded;
+use crate::search::error::SearchError;
+
+/// A row of the result.
+pub(crate) type Fields = Vec<(Bytes, Reply)>;
+
+/// Takes each row of the result as soon as it is known.
+pub(super) type Output<'a> = &'a mut dyn FnMut(Fields) -> Result<(), Reply>;
 
 pub(crate) struct Pipeline<'a> {
     plan: &'a Plan,
@@ -18,7 +24,7 @@ pub(crate) struct Pipeline<'a> {
     /// The rows that reach this position are the total. `stages.len()` stands for the output.
     counted_at: usize,
     total: u64,
-    output: Vec<Row>,
+    output: Output<'a>,
     budget: Budget,
 }
 
@@ -36,7 +42,7 @@ enum Stage<'a> {
 }
 
 impl<'a> Pipeline<'a> {
-    pub(super) fn new(plan: &'a Plan, bytes_max: usize) -> Self {
+    pub(super) fn new(plan: &'a Plan, bytes_max: usize, output: Output<'a>) -> Self {
         let stages = plan.steps.iter().map(|step| match step {
             Step::Apply(expression, column) => Stage::Apply(expression, *column),
             Step::Filter(expression) => Stage::Filter(expression),
@@ -53,13 +59,13 @@ impl<'a> Pipeline<'a> {
             stages: stages.collect(),
             counted_at: plan.steps.iter().rposition(selects).map_or(0, |at| at + 1),
             total: 0,
-            output: Vec::new(),
+            output,
             budget: Budget::new(bytes_max),
         }
     }
 
     /// Adds a match. The order of the calls breaks ties. After an error, drop the pipeline.
-    pub(crate) fn push(&mut self, document: &mut dyn Match) -> Result<(), PipelineError> {
+    pub(crate) fn push(&mut self, document: &mut dyn Match) -> Result<(), SearchError> {
         let mut row = Row::default();
         row.values.reserve_exact(self.plan.sources.len());
         let mut bytes = 0;
@@ -70,17 +76,19 @@ impl<'a> Pipeline<'a> {
             row.values.push(value);
         }
         if self.plan.loads_all {
-            row.document = document.load_all()?;
+            row.document = document.load_all(self.plan.shows_arrays)?;
         }
         Ok(self.feed(0, row)?)
     }
 
-    /// The rows, and their number after the last FILTER or GROUPBY, before LIMIT and MAX.
+    /// Returns the number of rows after the last FILTER or GROUPBY, before LIMIT and MAX. `matches`
+    /// includes those that were not pushed.
     /// `on_row` is called for each row that was held back, and its error ends the run.
     pub(crate) fn finish(
         mut self,
+        matches: u64,
         mut on_row: impl FnMut() -> Result<(), Reply>,
-    ) -> Result<(u64, Vec<Vec<(Bytes, Reply)>>), PipelineError> {
+    ) -> Result<u64, Reply> {
         for at in 0..self.stages.len() {
             match std::mem::replace(&mut self.stages[at], Stage::Finished) {
                 Stage::Group(mut groups) => {
@@ -99,26 +107,38 @@ impl<'a> Pipeline<'a> {
                 _ => {}
             }
         }
-        let columns = &self.plan.columns;
-        let mut names: Vec<_> = columns.keys().collect();
-        names.sort_by_key(|&name| columns[name]);
-        // A reply repeats the names in every row.
-        let names_bytes: usize = names.iter().map(|name| name.len()).sum();
-        self.budget
-            .check(names_bytes.saturating_mul(self.output.len()))?;
-        let to_reply = |row: Row| {
-            let named = names.iter().zip(&row.values);
-            let present = named.filter(|(_, value)| !matches!(value, Value::Missing));
-            let others = row
-                .document
-                .into_iter()
-                .filter(|(name, _)| !columns.contains_key(name));
-            present
-                .map(|(&name, value)| (name.clone(), value.to_reply()))
-                .chain(others.map(|(name, value)| (name, Reply::Bulk(value))))
-                .collect()
-        };
-        Ok((self.total, self.output.into_iter().map(to_reply).collect()))
+        Ok(if self.counted_at == 0 {
+            matches
+        } else {
+            self.total
+        })
+    }
+
+    /// Whether a LIMIT keeps all further matches from the rows, and no step before it selects.
+    pub(crate) fn is_satisfied(&self) -> bool {
+        let first = self
+            .stages
+            .iter()
+            .find(|stage| !matches!(stage, Stage::Apply(..)));
+        matches!(first, Some(Stage::Limit { to_pass: 0, .. }))
+    }
+
+    fn emit(&mut self, row: Row) -> Result<(), Reply> {
+        let named = self
+            .plan
+            .shown
+            .iter()
+            .map(|(name, column)| (name, &row.values[*column]));
+        let present = named.filter(|(_, value)| !matches!(value, Value::Missing));
+        let others = row
+            .document
+            .into_iter()
+            .filter(|(name, _)| !self.plan.columns.contains_key(name));
+        let fields: Fields = present
+            .map(|(name, value)| (name.clone(), value.to_reply()))
+            .chain(others.map(|(name, value)| (name, Reply::Bulk(value))))
+            .collect();
+        (self.output)(fields)
     }
 
     fn feed(&mut self, from: usize, mut row: Row) -> Result<(), Reply> {
@@ -151,27 +171,26 @@ impl<'a> Pipeline<'a> {
                 Stage::Finished => {}
             }
         }
-        self.budget.take(row.bytes())?;
-        self.output.push(row);
-        Ok(())
+        self.emit(row)
     }
 }
 
-fn load(source: &Source, document: &mut dyn Match) -> Result<Value, Failure> {
+fn load(source: &Source, document: &mut dyn Match) -> Result<Value, SearchError> {
+    let of = |loaded| match loaded {
+        Some(Loaded::Null) => Value::Null,
+        Some(Loaded::Text(text)) => Value::Text(text),
+        Some(Loaded::Number(number, text)) => Value::Number(number, Some(text)),
+        None => Value::Missing,
+    };
     Ok(match source {
-        Source::Key => Value::Text(document.key()?),
+        Source::Key => Value::Text(document.key()),
         Source::Score => document.score().into(),
         Source::Distance(name) => document.distance(name).map_or(Value::Missing, Value::from),
         Source::Field {
             identifier,
-            is_numeric,
-        } => match document.load(identifier)? {
-            Some(text) => match is_numeric.then(|| parse_double(&text)).flatten() {
-                Some(number) => Value::Number(number, Some(text)),
-                None => Value::Text(text),
-            },
-            None => Value::Missing,
-        },
+            as_array,
+        } => of(document.load(identifier, *as_array)?),
+        Source::Sortable(field) => of(document.sortable(*field)?),
         Source::Computed => Value::Missing,
     })
 }

@@ -9,8 +9,10 @@ use super::expression::{Expression, Scope};
 use super::group::Grouping;
 use super::reducer::Reducer;
 use super::sort::Sorting;
+use crate::keyspace::Kind;
 use crate::resp::{Reply, refusal};
 use crate::search::arguments::{Arguments, at_most, bad, keyword, shown};
+use crate::search::cursor::CursorOptions;
 use crate::search::query::Query;
 use crate::search::request::{
     RETURNED_MAX, Returned, SharedOptions, parse_direction, parse_limit, parse_returned,
@@ -36,6 +38,10 @@ pub(super) struct Plan {
     pub(super) steps: Vec<Step>,
     /// The names of the last rows' columns.
     pub(super) columns: BTreeMap<Bytes, usize>,
+    /// The same in their order, each with the column that a reply shows for it.
+    pub(super) shown: Vec<(Bytes, usize)>,
+    /// See `SearchRequest::shows_arrays`.
+    pub(super) shows_arrays: bool,
 }
 
 #[derive(Debug, PartialEq)]
@@ -45,8 +51,10 @@ pub(super) enum Source {
     Distance(Bytes),
     Field {
         identifier: Bytes,
-        is_numeric: bool,
+        as_array: bool,
     },
+    /// A field that no LOAD names, as the index sorts it.
+    Sortable(usize),
     /// An APPLY sets it.
     Computed,
 }
@@ -95,15 +103,21 @@ impl Aggregate {
         let mut args = Arguments::new(args);
         let text = args.value("the query")?;
         let mut shared = SharedOptions::default();
-        let (mut clauses, mut adds_scores, mut has_cursor) = (Vec::new(), false, false);
+        let (mut clauses, mut adds_scores, mut cursor) = (Vec::new(), false, None);
         while let Some(word) = args.next() {
             let option = keyword(word);
             if option == "ADDSCORES" {
                 adds_scores = true;
             } else if option == "WITHCURSOR" {
-                has_cursor = true;
-            } else if has_cursor && matches!(option.as_str(), "COUNT" | "MAXIDLE") {
-                args.count(&option)?;
+                cursor = Some(CursorOptions::default());
+            } else if let Some(cursor) = &mut cursor
+                && option == "COUNT"
+            {
+                cursor.count = args.count(&option)?;
+            } else if let Some(cursor) = &mut cursor
+                && option == "MAXIDLE"
+            {
+                cursor.idle_ms = args.count(&option)? as u64;
             } else if let Some(clause) = parse_clause(&option, &mut args, schema)? {
                 clauses.push(clause);
                 at_most(clauses.len(), STEPS_MAX, "steps")?;
@@ -127,16 +141,23 @@ impl Aggregate {
             parameters: shared.syntax.parameters.iter().copied().collect(),
             expression_bytes: 0,
             last_group: None,
-            plan: Plan::default(),
+            plan: Plan {
+                shows_arrays: shared.shows_arrays(schema),
+                ..Plan::default()
+            },
         };
         planner.plan_all(&clauses)?;
-        let (plan, scorer, timeout_ms) = (planner.plan, shared.scorer, shared.timeout_ms);
+        let (plan, scorer, timeout_ms) = (
+            planner.plan,
+            shared.scorer.unwrap_or_default(),
+            shared.timeout_ms,
+        );
         Ok(Aggregate {
             query,
             scorer,
             adds_scores,
             language: shared.language,
-            has_cursor,
+            cursor,
             timeout_ms,
             plan,
         })
@@ -212,7 +233,33 @@ impl Planner<'_> {
             let step = self.plan_step(clause, &clauses[at + 1..])?;
             self.plan.steps.extend(step);
         }
+        self.plan_reply();
         Ok(())
+    }
+
+    /// Steps compute with the first match of a path, so its array takes a column of its own.
+    fn plan_reply(&mut self) {
+        let plan = &mut self.plan;
+        plan.shown = plan.columns.clone().into_iter().collect();
+        plan.shown.sort_by_key(|(_, column)| *column);
+        if !plan.shows_arrays || self.last_group.is_some() {
+            return;
+        }
+        for (_, column) in &mut plan.shown {
+            let is_computed = plan
+                .steps
+                .iter()
+                .any(|step| matches!(step, Step::Apply(_, set) if set == column));
+            if let Source::Field { identifier, .. } = &plan.sources[*column]
+                && !is_computed
+            {
+                plan.sources.push(Source::Field {
+                    identifier: identifier.clone(),
+                    as_array: true,
+                });
+                *column = plan.sources.len() - 1;
+            }
+        }
     }
 
     fn plan_step(
@@ -248,6 +295,8 @@ impl Planner<'_> {
                 ref reductions,
             } => return self.group(keys, reductions).map(|()| None),
             Clause::Sort { keys, max } => {
+                // A LIMIT that follows at once takes the place of MAX.
+                let max = max.filter(|_| !matches!(later, [Clause::Limit { .. }, ..]));
                 let count = max.into_iter().chain(rows_needed(later)).min();
                 Step::Sort(Sorting {
                     keys: self.sort_keys(keys)?,
@@ -327,20 +376,20 @@ impl Planner<'_> {
             b"__key" => Source::Key,
             b"__score" if self.adds_scores => Source::Score,
             _ if self.distances.contains(&&owned) => Source::Distance(owned),
-            _ => {
-                let fields = &self.schema.fields;
-                let by_identifier = || fields.iter().position(|field| field.identifier == owned);
-                let field = self.schema.find(identifier).or_else(by_identifier);
-                let is_numeric =
-                    field.is_some_and(|at| matches!(fields[at].kind, FieldKind::Numeric));
-                Source::Field {
-                    identifier: owned,
-                    is_numeric,
-                }
-            }
+            _ => Source::Field {
+                identifier: owned,
+                as_array: false,
+            },
         };
         match self.plan.columns.get(name) {
             Some(&column) if self.plan.sources[column] == source => Ok(column),
+            Some(&column)
+                if identifier == name
+                    && matches!(self.plan.sources[column], Source::Sortable(_)) =>
+            {
+                self.plan.sources[column] = source;
+                Ok(column)
+            }
             _ => self.add_column(name, source),
         }
     }
@@ -378,7 +427,18 @@ impl Scope for Planner<'_> {
         if self.last_group.is_some() || !is_loadable {
             return Err(unknown_property(name));
         }
-        self.load(name, name)
+        // A JSON value keeps its case, and may be an array.
+        let is_sortable = |at: &usize| {
+            let field = &self.schema.fields[*at];
+            field.is_sortable
+                && !matches!(field.kind, FieldKind::Vector(_))
+                && self.schema.kind == Kind::Hash
+                && !self.plan.loads_all
+        };
+        match self.schema.find(name).filter(is_sortable) {
+            Some(field) => self.add_column(name, Source::Sortable(field)),
+            None => self.load(name, name),
+        }
     }
 
     fn parameter(&mut self, name: &[u8]) -> Result<Bytes, Reply> {

@@ -2,7 +2,10 @@ use rand::rngs::StdRng;
 use rand::{Rng as _, SeedableRng as _};
 
 use super::*;
+use crate::resp::Reply;
+use crate::resp::number::parse_double;
 use crate::search::arguments::testing::{assert_refused, with_args};
+use crate::search::cursor::FirstPage;
 use crate::search::query::fuzz;
 
 const DOCUMENTS: [&str; 4] = [
@@ -16,8 +19,8 @@ const DOCUMENTS: [&str; 4] = [
 struct Document(usize, &'static str);
 
 impl Match for Document {
-    fn key(&mut self) -> Result<Bytes, Failure> {
-        Ok(format!("k{}", self.0).into())
+    fn key(&self) -> Bytes {
+        format!("k{}", self.0).into()
     }
 
     fn score(&self) -> f64 {
@@ -28,15 +31,22 @@ impl Match for Document {
         Some(self.0 as f64 / 4.0)
     }
 
-    fn load(&mut self, name: &[u8]) -> Result<Option<Bytes>, Failure> {
-        let found = self
-            .load_all()?
-            .into_iter()
-            .find(|(field, _)| field == name);
-        Ok(found.map(|(_, value)| value))
+    fn sortable(&mut self, field: usize) -> Result<Option<Loaded>, SearchError> {
+        self.load(&fuzz::schema().fields[field].name, false)
     }
 
-    fn load_all(&mut self) -> Result<Vec<(Bytes, Bytes)>, Failure> {
+    fn load(&mut self, name: &[u8], _: bool) -> Result<Option<Loaded>, SearchError> {
+        let found = self
+            .load_all(false)?
+            .into_iter()
+            .find(|(field, _)| field == name);
+        Ok(found.map(|(_, text)| match parse_double(&text) {
+            Some(number) => Loaded::Number(number, text),
+            None => Loaded::Text(text),
+        }))
+    }
+
+    fn load_all(&mut self, _: bool) -> Result<Vec<(Bytes, Bytes)>, SearchError> {
         let fields = self.1.split(' ').filter_map(|field| field.split_once('='));
         Ok(fields
             .map(|(name, value)| (name.into(), value.into()))
@@ -58,16 +68,19 @@ fn show(reply: &Reply) -> String {
 fn run_over(line: &str, count: usize, bytes_max: usize) -> Result<String, Reply> {
     let aggregate = with_args(line, |args| Aggregate::parse(args, &fuzz::schema()))?;
     let refusal = |error| match error {
-        PipelineError::Refused(reply) => reply,
-        PipelineError::Failed(failure) => panic!("{failure}"),
+        SearchError::Refused(reply) => reply,
+        SearchError::Keyspace(failure) => panic!("{failure}"),
     };
-    let mut pipeline = aggregate.start(bytes_max);
+    let mut page = FirstPage::new(None, None, bytes_max);
+    let output = &mut |row| page.add(row);
+    let mut pipeline = aggregate.start(bytes_max, output);
     for number in 0..count {
         pipeline
             .push(&mut Document(number, DOCUMENTS[number % 4]))
             .map_err(refusal)?;
     }
-    let (total, rows) = pipeline.finish(|| Ok(())).map_err(refusal)?;
+    let total = pipeline.finish(count as u64, || Ok(()))?;
+    let rows = page.rows;
     let field = |(name, value): &(Bytes, Reply)| format!("{}={}", name.escape_ascii(), show(value));
     let rows = rows
         .iter()
@@ -296,9 +309,10 @@ fn mutated_pipelines_never_panic() {
 fn the_time_limit_also_ends_the_steps_after_a_group_or_a_sort() {
     for line in ["* GROUPBY 1 @title", "* SORTBY 1 @title"] {
         let aggregate = with_args(line, |args| Aggregate::parse(args, &fuzz::schema())).unwrap();
-        let mut pipeline = aggregate.start(1 << 24);
+        let output = &mut |_| Ok(());
+        let mut pipeline = aggregate.start(1 << 24, output);
         pipeline.push(&mut Document(0, DOCUMENTS[0])).unwrap();
-        let result = pipeline.finish(|| Err(Reply::error("late")));
-        assert!(matches!(result, Err(PipelineError::Refused(_))), "{line}");
+        let result = pipeline.finish(1, || Err(Reply::error("late")));
+        assert!(result.is_err(), "{line}");
     }
 }

@@ -8,7 +8,7 @@ use crate::resp::{Reply, refusal};
 use crate::search::error::SearchError;
 
 /// The time limit of a query without TIMEOUT. It includes the wait for a fill.
-const DEFAULT_TIME: Duration = Duration::from_secs(30);
+pub(crate) const DEFAULT_TIME: Duration = Duration::from_secs(30);
 
 /// The longest TIMEOUT, and what TIMEOUT 0 stands for. A query holds a worker and a view.
 const TIME_MAX: Duration = Duration::from_secs(600);
@@ -23,8 +23,10 @@ pub(crate) struct Budget<'a> {
     elapsed: &'a dyn Fn() -> Duration,
     time_max: Duration,
     unchecked_rows: Cell<usize>,
-    /// The bytes that the callers of the current step hold.
+    /// The bytes that the query holds.
     held: Cell<usize>,
+    /// A KNN clause on an HNSW field may miss some of the nearest vectors.
+    pub(crate) approximates: bool,
 }
 
 impl<'a> Budget<'a> {
@@ -41,7 +43,12 @@ impl<'a> Budget<'a> {
             time_max,
             unchecked_rows: Cell::new(0),
             held: Cell::new(0),
+            approximates: false,
         }
+    }
+
+    pub(super) fn elapsed(&self) -> Duration {
+        (self.elapsed)()
     }
 
     pub(crate) fn has_time(&self) -> bool {
@@ -90,21 +97,13 @@ impl<'a> Budget<'a> {
         Ok(())
     }
 
-    /// Counts `items` while `work` runs.
-    pub(super) fn holding<I, T>(
-        &self,
-        items: &[I],
-        work: impl FnOnce() -> Result<T, SearchError>,
-    ) -> Result<T, SearchError> {
-        self.keep(size_of_val(items))?;
-        let result = work();
-        self.held.set(self.held.get() - size_of_val(items));
-        result
-    }
-
     /// Appends an item that a scanned row has given.
     #[inline]
-    pub(super) fn push<I>(&self, items: &mut Vec<I>, item: I) -> Result<(), SearchError> {
+    pub(in crate::search) fn push<I>(
+        &self,
+        items: &mut Vec<I>,
+        item: I,
+    ) -> Result<(), SearchError> {
         items.push(item);
         self.spend(1)?;
         self.allow(size_of_val(&items[..]))

@@ -4,7 +4,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::hits::{self, Hit};
 use crate::keyspace::{Failure, View};
 use crate::search::content::{Content, Selected};
 use crate::search::index::Index;
@@ -16,7 +15,7 @@ pub(super) struct Expired {
     /// By the number of a field, the hashes that have lost it.
     fields: BTreeMap<usize, BTreeSet<u64>>,
     /// Documents that have expired by the clock but not in replicated time, with their deadlines.
-    imminent: Vec<(u64, u64)>,
+    imminent: BTreeMap<u64, u64>,
 }
 
 impl Expired {
@@ -34,15 +33,15 @@ impl Expired {
             if due.gone_at_ms <= view.replicated_ms() {
                 expired.documents.insert(number);
             } else if due.first_ms == due.gone_at_ms {
-                expired.imminent.push((number, due.gone_at_ms));
+                expired.imminent.insert(number, due.gone_at_ms);
             } else if let Some(stored) = Content::open(&before, &due.key, schema.kind)?
                 && let Some(live) = Content::open(&now, &due.key, schema.kind)?
             {
                 // The loss of a field can also make a document match.
                 view.meet_deadline(due.first_ms.max(view.replicated_ms() + 1));
                 for (field, definition) in schema.fields.iter().enumerate() {
-                    if matches!(live.select(definition)?, Selected::Missing)
-                        && !matches!(stored.select(definition)?, Selected::Missing)
+                    if matches!(live.select(definition, schema.format)?, Selected::Missing)
+                        && !matches!(stored.select(definition, schema.format)?, Selected::Missing)
                     {
                         expired.fields.entry(field).or_default().insert(number);
                     }
@@ -70,12 +69,18 @@ impl Expired {
         self.fields.get(&field).into_iter().flatten().copied()
     }
 
-    /// Makes the read wait for a tick if one of `matched`, or of all documents, is imminent.
-    pub(super) fn meet_deadlines(&self, view: &View<'_>, matched: Option<&[Hit]>) {
-        for (number, at_ms) in &self.imminent {
-            if matched.is_none_or(|matched| hits::contains(matched, *number)) {
-                view.meet_deadline(*at_ms);
-            }
+    /// Makes the read wait for a tick if this document is imminent.
+    #[inline]
+    pub(super) fn meet_deadline(&self, view: &View<'_>, number: u64) {
+        if let Some(at_ms) = self.imminent.get(&number) {
+            view.meet_deadline(*at_ms);
+        }
+    }
+
+    /// The same for all documents.
+    pub(super) fn meet_deadlines(&self, view: &View<'_>) {
+        for at_ms in self.imminent.values() {
+            view.meet_deadline(*at_ms);
         }
     }
 }

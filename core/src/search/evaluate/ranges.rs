@@ -4,10 +4,9 @@ use std::ops::Bound;
 
 use libm::{asin, cos, sin};
 
-use super::hits::{self, Hit};
-use super::{Candidates, Need, ROWS_PER_DOCUMENT, Searcher};
+use super::matcher::{AnyMatcher, Deferred, Found};
+use super::{ROWS_PER_DOCUMENT, Searcher};
 use crate::keyspace::collection::damaged;
-use crate::search::error::SearchError;
 use crate::search::index::{POSTINGS, terms};
 use crate::search::query::Node;
 
@@ -73,40 +72,44 @@ impl Span {
 }
 
 impl Searcher<'_> {
-    pub(super) fn in_range(
-        &self,
-        node: &Node,
-        among: Candidates<'_>,
-    ) -> Result<Vec<Hit>, SearchError> {
-        let (span, mut hits) = (Span::of(node), Vec::new());
+    /// The postings are in the order of their values, so a single document is tested by its own terms.
+    pub(super) fn in_range(&self, node: &Node) -> Found<AnyMatcher<'_>> {
+        let span = Span::of(node);
         let ranks = self.index.ranks_between(POSTINGS, &span.from, &span.to)?;
-        let are_few =
-            |among: &&[Hit]| ((among.len() * ROWS_PER_DOCUMENT) as u64) < ranks.end - ranks.start;
-        if let Some(candidates) = among.filter(are_few) {
-            // The postings are in the order of their values, so a document is found by its own terms.
-            self.summaries(candidates, Need::Summary, |hit, summary| {
+        let postings = ranks.end - ranks.start;
+        let find = move |only: Option<u64>| {
+            let mut numbers = Vec::new();
+            if let Some(number) = only {
                 self.spend_on_document()?;
-                let listing = self.index.listing(summary.key)?.ok_or_else(damaged)?;
+                let listing = self
+                    .index
+                    .listing(&self.index.key_of(number)?)?
+                    .ok_or_else(damaged)?;
                 let is_within =
                     |term: &[u8]| *term >= *span.from && *term < *span.to && span.accepts(term);
-                let matches = listing.terms()?.iter().any(|(term, _)| is_within(term));
-                hits.extend(matches.then_some(Hit::of(hit.number)));
-                Ok(())
-            })?;
-        } else {
-            self.index.scan(POSTINGS, ranks, |key, _| {
-                let (term, number) = terms::split_posting(key)?;
-                if among.is_none_or(|among| hits::contains(among, number)) && span.accepts(term) {
-                    self.budget.push(&mut hits, Hit::of(number))?;
-                }
-                self.budget.spend(2)
-            })?;
-        }
-        hits.retain(|hit| !self.expired.has_lost(hit.number, span.field));
-        // No hit has a score, so the sort need not be stable, which would take as much memory again.
-        hits.sort_unstable_by_key(|hit| hit.number);
-        hits.dedup_by_key(|hit| hit.number);
-        Ok(hits)
+                let matches = listing
+                    .terms(self.schema.format)?
+                    .iter()
+                    .any(|(term, _)| is_within(term));
+                numbers.extend(matches.then_some(number));
+            } else {
+                self.index.scan(POSTINGS, ranks.clone(), |key, _| {
+                    let (term, number) = terms::split_posting(key)?;
+                    if span.accepts(term) {
+                        self.budget.push(&mut numbers, number)?;
+                    }
+                    self.budget.spend(2)
+                })?;
+                self.budget.keep(size_of_val(&numbers[..]))?;
+            }
+            numbers.retain(|number| !self.expired.has_lost(*number, span.field));
+            Ok(numbers)
+        };
+        Ok(Deferred::boxed(
+            postings,
+            postings / ROWS_PER_DOCUMENT as u64,
+            find,
+        ))
     }
 }
 

@@ -1,9 +1,18 @@
 //! How much a word adds to the score of a document.
 
+use crate::search::document::GAP_BETWEEN_TEXTS;
 use crate::search::request::Scorer;
 
 /// How quickly further occurrences stop counting.
 const K1: f64 = 1.2;
+
+/// What one term adds to a score, apart from the size of the document.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Part {
+    /// Its rarity, times the weights in the query.
+    pub(super) factor: f64,
+    pub(super) frequency: f64,
+}
 
 /// What a score needs to know of a document.
 #[derive(Debug, Clone, Copy)]
@@ -53,13 +62,49 @@ impl Scoring {
             }
     }
 
-    /// The score of a document that two operands of a union match.
-    pub(super) fn united(&self, left: f64, right: f64) -> f64 {
+    /// Joins the parts of a union's operand, from `middle` on, with those of the operands from `start` on.
+    pub(super) fn unite(&self, parts: &mut Vec<Part>, start: usize, middle: usize) {
         if self.scorer == Scorer::DisMax {
-            left.max(right)
-        } else {
-            left + right
+            let sum = |parts: &[Part]| {
+                parts
+                    .iter()
+                    .map(|part| part.factor * part.frequency)
+                    .sum::<f64>()
+            };
+            let is_better = sum(&parts[middle..]) > sum(&parts[start..middle]);
+            parts.drain(if is_better {
+                start..middle
+            } else {
+                middle..parts.len()
+            });
         }
+    }
+
+    /// Under the older scorers, divides an intersection's parts by the distance between its operands.
+    pub(super) fn penalize(&self, parts: &mut [Part], operands: impl Iterator<Item = Vec<u64>>) {
+        if !matches!(
+            self.scorer,
+            Scorer::Bm25 | Scorer::TfIdf | Scorer::TfIdfDocNorm
+        ) {
+            return;
+        }
+        let (mut before, mut squares) = (Vec::new(), 0);
+        for mut positions in operands.filter(|positions| !positions.is_empty()) {
+            positions.sort_unstable();
+            let distances = positions.iter().flat_map(|&position| {
+                let after = before.partition_point(|other| *other < position);
+                before[after.saturating_sub(1)..]
+                    .iter()
+                    .take(2)
+                    .map(move |other| position.abs_diff(*other))
+            });
+            squares += distances
+                .min()
+                .map_or(0, |least| least.min(GAP_BETWEEN_TEXTS).pow(2));
+            before = positions;
+        }
+        let penalty = u64::isqrt(squares).max(1) as f64;
+        parts.iter_mut().for_each(|part| part.factor /= penalty);
     }
 
     /// The score of a match, from that of its words and the index's SCORE.

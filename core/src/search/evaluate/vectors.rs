@@ -1,13 +1,19 @@
-//! The clauses of a query that measure distances. They scan every candidate, so they are exact.
+//! The clauses of a query that measure distances. They measure every candidate, unless a KNN clause may
+//! choose some by their codes.
 
 use std::hint::black_box;
+use std::sync::Once;
+use std::time::Duration;
 
-use super::hits::{self, Hit};
-use super::{Candidates, Searcher};
+use super::matcher::{AnyMatcher, Deferred, Found};
+use super::{Budget, Hit, Matches, Searcher};
+use crate::keyspace::collection::Row;
+use crate::search::arguments::parse_count;
+use crate::search::codes::{Block, SLOTS, has_codes};
 use crate::search::error::SearchError;
-use crate::search::index::{VECTORS, terms};
+use crate::search::index::{DOCUMENTS, Index, VECTORS, terms};
 use crate::search::query::{Nearest, Probe};
-use crate::search::schema::FieldKind;
+use crate::search::schema::{FieldKind, Format, VectorField};
 use crate::search::vector::Distance;
 use crate::storage::SharedValue;
 
@@ -19,62 +25,235 @@ const LOADED_TOGETHER: usize = 16;
 
 const CACHE_LINE_BYTES: usize = 64;
 
-impl Searcher<'_> {
-    /// The nearest candidates, with the scores that they have. Ties go to the older document.
+/// Finding one vector takes as long as a scan of this many.
+const VECTORS_PER_TEST: u64 = 8;
+
+/// The fewest candidates that are ranked exactly: in all, and for each neighbour.
+const RANKED_MIN: usize = 200;
+const RANKED_PER_NEIGHBOUR: usize = 10;
+
+/// An exact scan that takes longer names the setting, once.
+const SLOW_SCAN: Duration = Duration::from_millis(50);
+static ADVICE: Once = Once::new();
+
+/// Keeps the hits with the lowest scores. Ties go to the older document.
+struct Lowest {
+    count: usize,
+    hits: Vec<Hit>,
+    /// No higher score is among them.
+    bound: f64,
+}
+
+impl Lowest {
+    fn new(count: usize, bound: f64) -> Self {
+        Lowest {
+            count,
+            hits: Vec::new(),
+            bound,
+        }
+    }
+
+    fn offer(&mut self, hit: Hit, budget: &Budget<'_>) -> Found<()> {
+        if self.hits.len() / 2 > self.count {
+            self.trim();
+        }
+        if hit.score <= self.bound {
+            budget.push(&mut self.hits, hit)
+        } else {
+            Ok(())
+        }
+    }
+
+    fn trim(&mut self) {
+        if self.hits.len() > self.count {
+            let order = |left: &Hit, right: &Hit| {
+                left.score
+                    .total_cmp(&right.score)
+                    .then(left.number.cmp(&right.number))
+            };
+            self.bound = self.hits.select_nth_unstable_by(self.count, order).1.score;
+            self.hits.truncate(self.count);
+        }
+    }
+
+    /// In the order of their numbers.
+    fn finish(mut self) -> Vec<Hit> {
+        self.trim();
+        self.hits.sort_unstable_by_key(|hit| hit.number);
+        self.hits.dedup_by_key(|hit| hit.number);
+        self.hits
+    }
+}
+
+/// The numbers of the documents in these slots of a block.
+fn numbers_in(block: u64, mut slots: u32) -> impl Iterator<Item = u64> {
+    std::iter::from_fn(move || {
+        let slot = slots.trailing_zeros();
+        slots &= slots.checked_sub(1)?;
+        Some(block * SLOTS as u64 + u64::from(slot))
+    })
+}
+
+impl<'s> Searcher<'s> {
+    /// The nearest documents among the matches of `filter`, or among all.
     pub(super) fn nearest(
         &self,
         nearest: &Nearest,
-        among: Candidates<'_>,
-    ) -> Result<Vec<Hit>, SearchError> {
-        let mut best = Vec::new();
-        let trim = |best: &mut Vec<Hit>| {
-            if best.len() > nearest.count {
-                let order = |left: &Hit, right: &Hit| {
-                    left.score
-                        .total_cmp(&right.score)
-                        .then(left.number.cmp(&right.number))
-                };
-                best.select_nth_unstable_by(nearest.count, order);
-                best.truncate(nearest.count);
-            }
+        filter: Option<Matches<'_>>,
+    ) -> Found<Vec<u64>> {
+        let (probe, began) = (&nearest.probe, self.budget.elapsed());
+        let FieldKind::Vector(field) = &self.schema.fields[probe.field].kind else {
+            return Ok(Vec::new());
         };
-        self.measure(&nearest.probe, among, |measured| {
-            if best.len() / 2 > nearest.count.max(128) {
-                trim(&mut best);
+        let among = filter.map(|filter| self.slots_of(filter)).transpose()?;
+        let mut best = Lowest::new(nearest.count, f64::INFINITY);
+        let mut measure =
+            |hits: Option<&[Hit]>| self.measure(probe, hits, |hit| best.offer(hit, self.budget));
+        match (self.candidates(nearest, field, among.as_deref())?, &among) {
+            (Some(candidates), _) => measure(Some(&candidates))?,
+            (None, None) => measure(None)?,
+            (None, Some(among)) => {
+                for blocks in among.chunks(256) {
+                    let numbers = blocks
+                        .iter()
+                        .flat_map(|&(block, slots)| numbers_in(block, slots));
+                    measure(Some(&numbers.map(Hit::of).collect::<Vec<_>>()))?;
+                }
             }
-            self.budget.push(&mut best, measured)
-        })?;
-        trim(&mut best);
-        let mut hits = self.name_distances(&nearest.probe, hits::normalize(best))?;
-        hits::add_scores(&mut hits, among.unwrap_or_default());
-        Ok(hits)
+        }
+        if !self.budget.approximates
+            && has_codes(field, Format::Second)
+            && self.budget.elapsed().saturating_sub(began) > SLOW_SCAN
+        {
+            ADVICE.call_once(|| {
+                tracing::warn!(
+                    "an exact scan of an HNSW field was slow; --approximate-hnsw makes it faster"
+                )
+            });
+        }
+        self.name_distances(probe, &best.finish())
     }
 
-    pub(super) fn within(
-        &self,
-        probe: &Probe,
-        radius: f64,
-        among: Candidates<'_>,
-    ) -> Result<Vec<Hit>, SearchError> {
-        let mut near = Vec::new();
-        self.measure(probe, among, |measured| {
-            if measured.score <= radius {
-                self.budget.push(&mut near, measured)
-            } else {
-                Ok(())
+    /// The matches as blocks of codes, each with a bit for every match.
+    fn slots_of(&self, mut filter: Matches<'_>) -> Found<Vec<(u64, u32)>> {
+        let mut blocks: Vec<(u64, u32)> = Vec::new();
+        while let Some(number) = filter.next_number()? {
+            let (block, slot) = (number / SLOTS as u64, 1 << (number % SLOTS as u64));
+            match blocks.last_mut() {
+                Some(last) if last.0 == block => last.1 |= slot,
+                _ => self.budget.push(&mut blocks, (block, slot))?,
             }
+        }
+        Ok(blocks)
+    }
+
+    /// The documents that are nearest by their codes; `None` if all have to be measured.
+    fn candidates(
+        &self,
+        nearest: &Nearest,
+        field: &VectorField,
+        among: Option<&[(u64, u32)]>,
+    ) -> Found<Option<Vec<Hit>>> {
+        let probe = &nearest.probe;
+        let coder = self
+            .budget
+            .approximates
+            .then(|| self.index.coder(probe.field, field));
+        let Some(coder) = coder.transpose()?.flatten() else {
+            return Ok(None);
+        };
+        let total = match among {
+            Some(among) => among
+                .iter()
+                .map(|(_, slots)| slots.count_ones() as usize)
+                .sum(),
+            None => self
+                .index
+                .ranks(VECTORS, &terms::of_field(probe.field))?
+                .count(),
+        };
+        let of_field = field
+            .parameters
+            .iter()
+            .find(|(name, _)| *name == "ef_runtime");
+        let asked = probe
+            .ef_runtime
+            .or_else(|| parse_count(&of_field?.1))
+            .unwrap_or(0);
+        let count = RANKED_MIN
+            .max(total.isqrt())
+            .max(asked)
+            .max(nearest.count.saturating_mul(RANKED_PER_NEIGHBOUR));
+        if total <= count {
+            return Ok(None);
+        }
+        let (estimator, bytes) = (coder.estimator(&probe.vector), coder.block_bytes());
+        let (mut best, mut rest) = (
+            Lowest::new(count, f32::MAX.into()),
+            among.unwrap_or_default(),
+        );
+        let mut estimate = |block: u64, codes: &[u8]| {
+            while rest.first().is_some_and(|next| next.0 < block) {
+                rest = &rest[1..];
+            }
+            let (estimates, bound) = (estimator.estimate(Block(codes)), best.bound as f32);
+            let near = estimates
+                .iter()
+                .rfold(0, |near, it| near << 1 | u32::from(*it <= bound));
+            let slots = near & Block(codes).used() & rest.first().map_or(u32::MAX, |next| next.1);
+            for number in
+                numbers_in(block, slots).filter(|number| self.is_live(*number, probe.field))
+            {
+                best.offer(
+                    Hit {
+                        number,
+                        score: estimates[number as usize % SLOTS].into(),
+                    },
+                    self.budget,
+                )?;
+            }
+            self.budget.spend(bytes / BYTES_PER_ROW)
+        };
+        let mut waiting = Waiting::default();
+        self.index.blocks(probe.field, among, |block, row| {
+            waiting.add(block, row, bytes, &mut estimate)
         })?;
-        self.name_distances(probe, near)
+        waiting.drain(&mut estimate)?;
+        // Few documents may own the nearest vectors, and a vector with huge numbers has no estimate.
+        Ok(Some(best.finish()).filter(|hits| hits.len() >= nearest.count))
+    }
+
+    pub(super) fn within(&'s self, probe: &'s Probe, radius: f64) -> AnyMatcher<'s> {
+        let find = move |only: Option<u64>| {
+            let (only, mut near) = (only.map(Hit::of), Vec::new());
+            self.measure(probe, only.as_ref().map(std::slice::from_ref), |hit| {
+                if hit.score <= radius {
+                    self.budget.push(&mut near, hit)
+                } else {
+                    Ok(())
+                }
+            })?;
+            self.name_distances(probe, &near)
+        };
+        Deferred::boxed(
+            self.index.len(DOCUMENTS) + 2,
+            self.index.len(VECTORS) / VECTORS_PER_TEST,
+            find,
+        )
     }
 
     /// Keeps the distances that results can show, and returns their documents.
-    fn name_distances(&self, probe: &Probe, measured: Vec<Hit>) -> Result<Vec<Hit>, SearchError> {
-        let documents = hits::without(&measured, &[]);
+    fn name_distances(&self, probe: &Probe, measured: &[Hit]) -> Found<Vec<u64>> {
+        self.budget.keep(size_of_val(measured))?;
         if let Some(name) = &probe.distance_name {
-            self.budget.keep(size_of_val(&measured[..]))?;
-            self.distances.borrow_mut().insert(name.clone(), measured);
+            let pairs = measured.iter().map(|hit| (hit.number, hit.score));
+            self.distances
+                .borrow_mut()
+                .entry(name.clone())
+                .or_default()
+                .extend(pairs);
         }
-        Ok(documents)
+        Ok(measured.iter().map(|hit| hit.number).collect())
     }
 
     /// Visits the candidates that have a vector, in order, each with its distance as the score. A
@@ -82,7 +261,7 @@ impl Searcher<'_> {
     fn measure(
         &self,
         probe: &Probe,
-        among: Candidates<'_>,
+        among: Option<&[Hit]>,
         mut visit: impl FnMut(Hit) -> Result<(), SearchError>,
     ) -> Result<(), SearchError> {
         let FieldKind::Vector(field) = &self.schema.fields[probe.field].kind else {
@@ -104,7 +283,13 @@ impl Searcher<'_> {
             }
             Ok(())
         };
-        let mut waiting = Waiting::default();
+        let (mut waiting, index) = (Waiting::default(), self.definition.number);
+        let ahead = self
+            .view
+            .reading_ahead(among.unwrap_or_default(), |view, hit| {
+                Index::open(view, index)?.first_vector(probe.field, hit.number)
+            });
+        let mut ahead = ahead.peekable();
         self.index.rows_of(
             rows,
             among,
@@ -114,15 +299,8 @@ impl Searcher<'_> {
                 if !self.is_live(number, probe.field) {
                     return Ok(());
                 }
-                let Some(vector) = row.shared_tail(field.bytes()) else {
-                    waiting.drain(&mut measure)?;
-                    return row.with_tail(field.bytes(), |vector| measure(number, vector))?;
-                };
-                waiting.0.push((number, vector));
-                match waiting.0.len() < LOADED_TOGETHER {
-                    true => Ok(()),
-                    false => waiting.drain(&mut measure),
-                }
+                while ahead.next_if(|hit| hit.number <= number).is_some() {}
+                waiting.add(number, row, field.bytes(), &mut measure)
             },
         )?;
         waiting.drain(&mut measure)?;
@@ -130,11 +308,31 @@ impl Searcher<'_> {
     }
 }
 
-/// Cached vectors of one length that are not measured yet, with the numbers of their documents.
+/// Cached vectors or blocks of one length that are not measured yet, with their numbers.
 #[derive(Default)]
 struct Waiting(Vec<(u64, SharedValue)>);
 
 impl Waiting {
+    /// Has `measure` called with the last `bytes` of the row's value, now or later, but in order.
+    fn add(
+        &mut self,
+        number: u64,
+        row: Row<'_>,
+        bytes: usize,
+        mut measure: impl FnMut(u64, &[u8]) -> Found<()>,
+    ) -> Found<()> {
+        let Some(shared) = row.shared_tail(bytes) else {
+            self.drain(&mut measure)?;
+            return row.with_tail(bytes, |value| measure(number, value))?;
+        };
+        self.0.push((number, shared));
+        if self.0.len() < LOADED_TOGETHER {
+            Ok(())
+        } else {
+            self.drain(measure)
+        }
+    }
+
     /// Each vector is an allocation of its own, and too short for the processor to learn to load
     /// ahead. Reading one cache line of each in turn overlaps their waits for main memory.
     fn drain(

@@ -1,161 +1,279 @@
-//! The leaves of a query that name terms: words, phrases, tags and missing fields.
+//! The leaves of a query that name terms: words, tags and missing fields.
 
-use std::collections::VecDeque;
+use std::cmp::Reverse;
 use std::ops::Range;
 
-use super::hits::{self, Hit};
-use super::scoring::{Scoring, Size};
-use super::{Candidates, Need, Searcher};
+use super::Searcher;
+use super::matcher::{AnyMatcher, Found, Listed, Matcher, Union};
+use super::scoring::Part;
 use crate::search::error::SearchError;
-use crate::search::index::{POSTINGS, WORDS, decode_count, terms};
-use crate::search::query::{Node, Pattern};
-use crate::search::schema::FieldKind;
-use crate::search::text;
+use crate::search::index::{END, POSTINGS, Rows, WORDS, occurrences, terms};
+use crate::search::query::Pattern;
+use crate::search::schema::{FieldKind, Format};
 
 /// Finding the postings of a term takes as long as a scan of this many rows.
 const ROWS_PER_TERM: usize = 128;
 
+/// A pattern may stand for millions of terms, so those with fewer postings share one list.
+const RARE_POSTINGS: u64 = 256;
+
+/// The documents of several forms are counted up to this number, and estimated beyond it.
+const COUNTED_MAX: u64 = 2048;
+
+/// A word scores as three terms: itself, the inflected forms of its stem, and the bare stem.
+const SCORED_TERMS: usize = 3;
+
 type VisitTerm<'v> = &'v mut dyn FnMut(&[u8], Range<u64>) -> Result<(), SearchError>;
 
-/// A word in a document.
-struct Occurrence {
-    number: u64,
-    /// Which of the query's words it is.
-    word: u32,
-    /// Its count, times the weight of its field.
-    frequency: f32,
+/// A tag, or a word with its forms in all fields.
+struct Term<'s> {
+    searcher: &'s Searcher<'s>,
+    forms: Vec<Form>,
+    rarities: [f64; SCORED_TERMS],
 }
 
-impl Searcher<'_> {
-    pub(super) fn tag(
-        &self,
-        field: usize,
-        pattern: &Pattern,
-        among: Candidates<'_>,
-    ) -> Result<Vec<Hit>, SearchError> {
-        let mut hits = Vec::new();
-        self.expand(field, pattern, &mut |term, ranks| {
-            self.postings(field, term, ranks, among, |number, _| {
-                self.budget.push(&mut hits, Hit::of(number))
-            })
-        })?;
-        Ok(hits::normalize(hits))
+/// The postings of one stored term.
+#[derive(Clone)]
+struct Form {
+    field: usize,
+    /// `None` unless it is a word.
+    weight: Option<f64>,
+    postings: u64,
+    rows: Rows,
+    scores_as: [bool; SCORED_TERMS],
+}
+
+impl Form {
+    #[inline]
+    fn frequency(&self, number: u64, format: Format) -> Option<f64> {
+        Some(
+            occurrences::count(self.rows.value_of(number)?, format) as f64
+                * self.weight.unwrap_or(1.0),
+        )
+    }
+}
+
+impl<'s> Term<'s> {
+    fn unscored(searcher: &'s Searcher<'s>, forms: Vec<Form>) -> Self {
+        Term {
+            searcher,
+            forms,
+            rarities: [0.0; _],
+        }
     }
 
-    pub(super) fn missing(
-        &self,
-        field: usize,
-        among: Candidates<'_>,
-    ) -> Result<Vec<Hit>, SearchError> {
-        let is_candidate = |number: &u64| among.is_none_or(|among| hits::contains(among, *number));
-        let mut hits: Vec<Hit> = self
-            .expired
-            .lacking(field)
-            .filter(is_candidate)
-            .map(Hit::of)
-            .collect();
-        let term = terms::of_missing(field);
-        let ranks = self.index.ranks(POSTINGS, &term)?;
-        self.postings(field, &term, ranks, among, |number, _| {
-            self.budget.push(&mut hits, Hit::of(number))
-        })?;
-        Ok(hits::normalize(hits))
+    fn new(searcher: &'s Searcher<'s>, forms: Vec<Form>) -> Found<Self> {
+        let mut term = Term::unscored(searcher, forms);
+        if let Some(scoring) = &searcher.scoring {
+            for (at, rarity) in term.rarities.iter_mut().enumerate() {
+                let own = term.forms.iter().filter(|form| form.scores_as[at]);
+                *rarity =
+                    scoring.rarity(Term::unscored(searcher, own.cloned().collect()).documents()?);
+            }
+        }
+        Ok(term)
     }
 
-    pub(super) fn word(
-        &self,
+    fn documents(mut self) -> Found<u64> {
+        if self.forms.len() <= 1 {
+            return Ok(self.estimate());
+        }
+        let (mut number, mut postings) = (0, 0);
+        for documents in 0..COUNTED_MAX {
+            number = self.seek(number + 1)?;
+            if number == END {
+                return Ok(documents);
+            }
+            postings += self
+                .forms
+                .iter()
+                .filter_map(|form| form.rows.value_of(number))
+                .count() as u64;
+        }
+        Ok(self.estimate() * COUNTED_MAX / postings)
+    }
+}
+
+impl Matcher for Term<'_> {
+    fn seek(&mut self, target: u64) -> Found<u64> {
+        let Searcher {
+            index,
+            expired,
+            budget,
+            ..
+        } = self.searcher;
+        budget.spend(2 * self.forms.len())?;
+        let mut first = END;
+        for form in &mut self.forms {
+            let mut number = form.rows.seek(index, target)?;
+            while expired.has_lost(number, form.field) {
+                number = form.rows.seek(index, number + 1)?;
+            }
+            first = first.min(number);
+        }
+        Ok(first)
+    }
+
+    fn estimate(&self) -> u64 {
+        self.forms.iter().map(|form| form.postings).sum()
+    }
+
+    fn is_counted(&self) -> bool {
+        self.forms.len() <= 1
+    }
+
+    fn parts(&self, number: u64, out: &mut Vec<Part>) {
+        let (mut frequencies, start) = ([0.0; SCORED_TERMS], out.len());
+        for form in &self.forms {
+            let frequency = form
+                .frequency(number, self.searcher.schema.format)
+                .unwrap_or(0.0);
+            for (sum, counts) in frequencies.iter_mut().zip(form.scores_as) {
+                *sum += if counts { frequency } else { 0.0 };
+            }
+        }
+        for (factor, frequency) in self.rarities.into_iter().zip(frequencies) {
+            if factor > 0.0 && frequency > 0.0 {
+                self.searcher
+                    .add_alternative(out, start, Part { factor, frequency });
+            }
+        }
+    }
+
+    fn positions(&self, number: u64, out: &mut Vec<u64>) {
+        for form in self
+            .forms
+            .iter()
+            .filter(|_| self.searcher.schema.format == Format::Second)
+        {
+            let positions = occurrences::positions(form.rows.value_of(number).unwrap_or_default());
+            out.extend(positions.map(|position| (form.field as u64) << 48 | position));
+        }
+    }
+}
+
+/// The postings of a pattern's rare terms, each with its rarity and frequency. The next is last.
+struct RareTerms<'s>(&'s Searcher<'s>, Vec<(u64, [f32; 2])>);
+
+impl Matcher for RareTerms<'_> {
+    fn seek(&mut self, target: u64) -> Found<u64> {
+        while self.1.pop_if(|(number, _)| *number < target).is_some() {}
+        Ok(self.1.last().map_or(END, |(number, _)| *number))
+    }
+
+    fn estimate(&self) -> u64 {
+        self.1.len() as u64
+    }
+
+    fn parts(&self, number: u64, out: &mut Vec<Part>) {
+        let start = out.len();
+        for (_, figures) in self.1.iter().rev().take_while(|(own, _)| *own == number) {
+            let [factor, frequency] = figures.map(f64::from);
+            self.0
+                .add_alternative(out, start, Part { factor, frequency });
+        }
+    }
+}
+
+impl<'s> Searcher<'s> {
+    /// A word or a tag in any of `fields`.
+    pub(super) fn term(
+        &'s self,
         fields: &[usize],
         pattern: &Pattern,
-        among: Candidates<'_>,
-    ) -> Result<Vec<Hit>, SearchError> {
-        // The forms of one stem count as one word, in whichever field they are.
-        let is_one_word = matches!(pattern, Pattern::Exact(_) | Pattern::Stemmed(_));
-        let (mut found, mut postings) = (Vec::new(), vec![0]);
+        has_positions: bool,
+    ) -> Found<AnyMatcher<'s>> {
+        let (word, stem) = match pattern {
+            Pattern::Exact(word) => (word, None),
+            Pattern::Stemmed(word) => (word, Some(self.language.stem(word))),
+            _ => return self.expanded(fields, pattern),
+        };
+        let mut forms = Vec::new();
         for &field in fields {
-            let FieldKind::Text { weight, .. } = self.schema.fields[field].kind else {
-                continue;
-            };
-            self.expand(field, pattern, &mut |term, ranks| {
-                if !is_one_word {
-                    postings.push(0);
+            let is_stemmed = matches!(
+                self.schema.fields[field].kind,
+                FieldKind::Text {
+                    is_stemmed: true,
+                    ..
                 }
-                let word = postings.len() - 1;
-                postings[word] += ranks.end - ranks.start;
-                self.postings(field, term, ranks, among, |number, count| {
-                    let (word, frequency) = (word as u32, (count as f64 * weight) as f32);
-                    self.budget.push(
-                        &mut found,
-                        Occurrence {
-                            number,
-                            word,
-                            frequency,
-                        },
-                    )
-                })
+            );
+            self.expand(field, pattern, &mut |term, ranks| {
+                let (mut form, own) = (
+                    self.form(field, term, ranks, has_positions),
+                    terms::word_of(term),
+                );
+                if let Some(stem) = stem.as_ref().filter(|_| is_stemmed) {
+                    let [is_word, is_stem] = [&word[..], &stem[..]].map(|other| *own == *other);
+                    form.scores_as = [is_word, !is_stem, is_stem && !is_word];
+                }
+                forms.extend((form.postings > 0).then_some(form));
+                self.budget.keep(size_of::<Form>())
             })?;
         }
-        found.sort_by_key(|occurrence| (occurrence.number, occurrence.word));
-        let by_document = found.chunk_by(|left, right| left.number == right.number);
-        let mut hits: Vec<Hit> = by_document.map(|words| Hit::of(words[0].number)).collect();
-        if let Some(scoring) = &self.scoring {
-            self.score(scoring, &mut hits, &found, &postings)?;
-        }
-        Ok(hits)
+        Ok(Box::new(Term::new(self, forms)?))
     }
 
-    /// Positions are not stored, so each document that has all the words is read.
-    pub(super) fn phrase(
-        &self,
-        field: usize,
-        words: &[Vec<u8>],
-        among: Candidates<'_>,
-    ) -> Result<Vec<Hit>, SearchError> {
-        let node = |word: &Vec<u8>| Node::Word {
-            fields: vec![field],
-            pattern: Pattern::Exact(word.clone()),
-        };
-        let hits = self.intersect(&words.iter().map(node).collect::<Vec<_>>(), among)?;
-        if words.len() == 1 {
-            return Ok(hits);
-        }
-        let (definition, mut kept) = (&self.schema.fields[field], Vec::new());
-        self.summaries(&hits, Need::Record, |hit, summary| {
-            if self.expired.documents.contains(&hit.number) {
-                return Ok(());
-            }
-            let content = self.content(summary.key)?;
-            let selected = content.select(definition)?;
-            let texts = selected.texts(&definition.kind).unwrap_or_default();
-            self.spend_on_document()?;
-            self.budget
-                .spend(texts.iter().map(|text| text.len()).sum())?;
-            for text in &texts {
-                if self.has_phrase(text, words)? {
-                    kept.push(hit);
-                    break;
+    fn expanded(&'s self, fields: &[usize], pattern: &Pattern) -> Found<AnyMatcher<'s>> {
+        let (mut operands, mut rare) = (Vec::<AnyMatcher<'s>>::new(), Vec::new());
+        for &field in fields {
+            self.expand(field, pattern, &mut |term, ranks| {
+                let mut term = Term::unscored(self, vec![self.form(field, term, ranks, false)]);
+                term.rarities[0] = self
+                    .scoring
+                    .map_or(0.0, |scoring| scoring.rarity(term.estimate()));
+                if term.estimate() >= RARE_POSTINGS {
+                    operands.push(Box::new(term));
+                    return self.budget.keep(RARE_POSTINGS as usize * size_of::<Part>());
                 }
-            }
-            Ok(())
-        })?;
-        Ok(kept)
+                let mut number = term.seek(1)?;
+                while let Some(frequency) = term.forms[0].frequency(number, self.schema.format) {
+                    self.budget.push(
+                        &mut rare,
+                        (number, [term.rarities[0] as f32, frequency as f32]),
+                    )?;
+                    number = term.seek(number + 1)?;
+                }
+                Ok(())
+            })?;
+        }
+        self.budget.keep(size_of_val(&rare[..]))?;
+        rare.sort_by_key(|(number, _)| Reverse(*number));
+        operands.push(Box::new(RareTerms(self, rare)));
+        Ok(Union::boxed(self, operands))
     }
 
-    fn has_phrase(&self, text: &[u8], phrase: &[Vec<u8>]) -> Result<bool, SearchError> {
-        // The lengths of the phrase's beginnings that end at the current word.
-        let (mut begun, mut is_found) = (VecDeque::new(), Ok(false));
-        text::words(text, |word| {
-            if !matches!(is_found, Ok(false)) || self.schema.stop_words.contains(word) {
-                return;
-            }
-            begun.push_back(0);
-            begun.retain_mut(|length| {
-                *length += 1;
-                phrase[*length - 1] == word
-            });
-            let spent = self.budget.spend(begun.len());
-            is_found = spent.map(|()| begun.front() == Some(&phrase.len()));
-        });
-        is_found
+    pub(super) fn missing(&'s self, field: usize) -> Found<AnyMatcher<'s>> {
+        let term = terms::of_missing(field);
+        let stored = Term::unscored(
+            self,
+            vec![self.form(field, &term, self.index.ranks(POSTINGS, &term)?, false)],
+        );
+        let lost = Listed::new(self.expired.lacking(field).collect());
+        Ok(Union::boxed(self, vec![Box::new(stored), Box::new(lost)]))
+    }
+
+    fn form(&self, field: usize, term: &[u8], ranks: Range<u64>, has_positions: bool) -> Form {
+        let weight = match self.schema.fields[field].kind {
+            FieldKind::Text { weight, .. } => Some(weight),
+            _ => None,
+        };
+        let has_values = weight.is_some() && (has_positions || self.scoring.is_some());
+        Form {
+            field,
+            weight,
+            postings: ranks.end - ranks.start,
+            rows: Rows::new(POSTINGS, term, ranks, has_values),
+            scores_as: [true, false, false],
+        }
+    }
+
+    /// Adds `part` as an operand of the union whose parts begin at `start`.
+    #[inline]
+    fn add_alternative(&self, out: &mut Vec<Part>, start: usize, part: Part) {
+        let middle = out.len();
+        out.push(part);
+        self.scoring
+            .inspect(|scoring| scoring.unite(out, start, middle));
     }
 
     /// Visits each term of `field` that `pattern` stands for, with the ranks of its postings.
@@ -215,75 +333,5 @@ impl Searcher<'_> {
                     }
                 }),
         }
-    }
-
-    /// Visits the candidates that have `term`, with its count.
-    fn postings(
-        &self,
-        field: usize,
-        term: &[u8],
-        ranks: Range<u64>,
-        among: Candidates<'_>,
-        mut visit: impl FnMut(u64, u64) -> Result<(), SearchError>,
-    ) -> Result<(), SearchError> {
-        self.budget.spend(among.map_or(0, |among| {
-            among.len().min((ranks.end - ranks.start) as usize)
-        }))?;
-        self.index.rows_of(
-            (POSTINGS, term, ranks),
-            among,
-            |hit| hit.number,
-            |number, row| {
-                if self.expired.has_lost(number, field) {
-                    return Ok(());
-                }
-                visit(number, decode_count(&row.value()?))
-            },
-        )
-    }
-
-    /// `found` is sorted, and has the documents of `hits`. `postings` has a count for each word.
-    fn score(
-        &self,
-        scoring: &Scoring,
-        hits: &mut [Hit],
-        found: &[Occurrence],
-        postings: &[u64],
-    ) -> Result<(), SearchError> {
-        let mut sizes = self.sizes.borrow_mut();
-        let unknown: Vec<Hit> = hits
-            .iter()
-            .filter(|hit| !sizes.contains_key(&hit.number))
-            .copied()
-            .collect();
-        self.budget
-            .keep(2 * unknown.len() * size_of::<(u64, Size)>())?;
-        self.summaries(&unknown, Need::Summary, |hit, summary| {
-            let (length, top_frequency) = (summary.length as f64, summary.top_frequency as f64);
-            sizes.insert(
-                hit.number,
-                Size {
-                    length,
-                    top_frequency,
-                },
-            );
-            Ok(())
-        })?;
-        let rarities: Vec<f64> = postings
-            .iter()
-            .map(|count| scoring.rarity(*count))
-            .collect();
-        for (hit, words) in hits
-            .iter_mut()
-            .zip(found.chunk_by(|left, right| left.number == right.number))
-        {
-            let size = sizes[&hit.number];
-            for forms in words.chunk_by(|left, right| left.word == right.word) {
-                let frequency = forms.iter().map(|form| f64::from(form.frequency)).sum();
-                let score = scoring.score(rarities[forms[0].word as usize], frequency, size);
-                hit.score = scoring.united(hit.score, score);
-            }
-        }
-        Ok(())
     }
 }

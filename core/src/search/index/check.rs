@@ -1,10 +1,7 @@
 //! Compares an index with the documents of its database.
 
 use super::update::word_key;
-use super::{
-    DOCUMENTS, IDS, Index, Listing, POSTINGS, Summary, VECTORS, WORDS, encode_count, terms,
-    vector_key,
-};
+use super::{DOCUMENTS, IDS, Index, Listing, POSTINGS, Summary, VECTORS, WORDS, terms, vector_key};
 use crate::keyspace::collection::{Tree, padded};
 use crate::keyspace::{Failure, View};
 use crate::resp::refusal;
@@ -54,6 +51,14 @@ impl Index<'_> {
         }
         let mut words = 0;
         for (field, definition) in schema.fields.iter().enumerate() {
+            if let FieldKind::Vector(vectors) = &definition.kind
+                && !self.has_right_codes(field, vectors)?
+            {
+                return refusal(format!(
+                    "ERR the codes of '{}' differ from its vectors",
+                    shown(&definition.name)
+                ));
+            }
             if matches!(definition.kind, FieldKind::Text { .. }) {
                 self.terms(&terms::of_field(field), |_, _| {
                     words += 1;
@@ -93,19 +98,19 @@ impl Index<'_> {
         totals.vectors += document.vectors.len() as u64;
         totals.length += document.length;
         let mut expected: Vec<(Tree, Vec<u8>, Vec<u8>)> = vec![
-            (IDS, key.to_vec(), Listing::encode(number, &document.terms)),
+            (
+                IDS,
+                key.to_vec(),
+                Listing::encode(number, &document.terms, schema.format),
+            ),
             (
                 DOCUMENTS,
                 terms::number_bytes(number).to_vec(),
                 Summary::encode(key, document, schema),
             ),
         ];
-        for (term, count) in &document.terms {
-            expected.push((
-                POSTINGS,
-                terms::with_number(term, number),
-                encode_count(*count),
-            ));
+        for (term, value) in &document.terms {
+            expected.push((POSTINGS, terms::with_number(term, number), value.clone()));
             expected.extend(word_key(schema, term).map(|word| (WORDS, word, Vec::new())));
         }
         for of_field in document.vectors.chunk_by(|left, right| left.0 == right.0) {

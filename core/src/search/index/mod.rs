@@ -1,25 +1,32 @@
-//! A stored index: five counted B+trees in one collection.
+//! A stored index: six counted B+trees in one collection.
 //!
 //! | tree | key | value |
 //! | --- | --- | --- |
-//! | ids | the document's key | its number, then each term, sized, and its count |
+//! | ids | the document's key | its number, then each term, sized, and its posting's value: as a count, or in the second format sized |
 //! | documents | number | see [`Summary`] |
-//! | postings | term, number | the count as a varint, or nothing for 1 |
+//! | postings | term, number | see [`Occurrences`] |
 //! | words | field, stem, word | |
 //! | vectors | field, number, position u16 | the vector, padded |
+//! | codes | field; or field, number / 32, position u16 | the centre; or a block of `search::codes`, padded |
 //!
 //! A document keeps its number until it leaves the index, so an update writes only what has changed.
 
 mod check;
+mod codes;
+pub(super) mod occurrences;
 mod read;
+mod rows;
 mod summary;
 pub(super) mod terms;
 mod update;
 
 use bytes::Bytes;
 
+pub(super) use self::occurrences::Occurrences;
 pub(super) use self::read::ROWS_PER_DESCENT;
+pub(super) use self::rows::{END, Rows};
 pub(super) use self::summary::{SortValue, Summary};
+use super::schema::Format;
 use crate::keyspace::collection::{
     Collection, Edit, Tree, damaged, put_sized, put_varint, sized, varint,
 };
@@ -30,6 +37,7 @@ pub(super) const DOCUMENTS: Tree = Tree(1);
 pub(super) const POSTINGS: Tree = Tree(2);
 pub(super) const WORDS: Tree = Tree(3);
 pub(super) const VECTORS: Tree = Tree(4);
+const CODES: Tree = Tree(5);
 
 /// An open index. After a failure it must be dropped.
 pub(super) struct Index<'a> {
@@ -101,12 +109,18 @@ impl Counters {
 /// A value of the tree of ids.
 pub(super) struct Listing(Bytes);
 
+/// A term, and the value of its posting.
+type Posting<'a> = (&'a [u8], &'a [u8]);
+
 impl Listing {
-    fn encode(number: u64, terms: &[(Vec<u8>, u64)]) -> Vec<u8> {
+    fn encode(number: u64, terms: &[(Vec<u8>, Vec<u8>)], format: Format) -> Vec<u8> {
         let mut bytes = terms::number_bytes(number).to_vec();
-        for (term, count) in terms {
+        for (term, value) in terms {
             put_sized(&mut bytes, term);
-            put_varint(&mut bytes, *count);
+            match format {
+                Format::First => put_varint(&mut bytes, occurrences::count(value, format)),
+                Format::Second => put_sized(&mut bytes, value),
+            }
         }
         bytes
     }
@@ -115,28 +129,26 @@ impl Listing {
         terms::number_at(&self.0, 0)
     }
 
-    /// The document's terms with their counts, in order.
-    pub(super) fn terms(&self) -> Result<Vec<(&[u8], u64)>, Failure> {
+    /// The document's postings, in order.
+    pub(super) fn terms(&self, format: Format) -> Result<Vec<Posting<'_>>, Failure> {
         let (mut terms, mut at) = (Vec::new(), terms::NUMBER_BYTES);
         while at < self.0.len() {
             let term = sized(&self.0, &mut at).ok_or_else(damaged)?;
-            terms.push((term, varint(&self.0, &mut at).ok_or_else(damaged)?));
+            let start = at;
+            let value = match format {
+                Format::First => varint(&self.0, &mut at).map(|count| {
+                    if count == 1 {
+                        &[][..]
+                    } else {
+                        &self.0[start..at]
+                    }
+                }),
+                Format::Second => sized(&self.0, &mut at),
+            };
+            terms.push((term, value.ok_or_else(damaged)?));
         }
         Ok(terms)
     }
-}
-
-fn encode_count(count: u64) -> Vec<u8> {
-    let mut bytes = Vec::new();
-    if count != 1 {
-        put_varint(&mut bytes, count);
-    }
-    bytes
-}
-
-/// How often a posting's term occurs in its document.
-pub(super) fn decode_count(value: &[u8]) -> u64 {
-    varint(value, &mut 0).unwrap_or(1)
 }
 
 fn vector_key(field: usize, number: u64, position: usize) -> Vec<u8> {

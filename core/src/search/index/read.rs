@@ -4,7 +4,7 @@ use std::ops::Range;
 
 use bytes::Bytes;
 
-use super::{DOCUMENTS, IDS, Index, Listing, POSTINGS, Summary, VECTORS, terms};
+use super::{CODES, DOCUMENTS, IDS, Index, Listing, POSTINGS, Summary, VECTORS, terms};
 use crate::keyspace::Failure;
 use crate::keyspace::collection::{Row, Tree, damaged};
 
@@ -32,6 +32,15 @@ impl Index<'_> {
         let summary = self.trees.get(DOCUMENTS, &terms::number_bytes(number))?;
         let summary = summary.ok_or_else(damaged)?;
         Ok(Bytes::copy_from_slice(Summary::decode(&summary)?.key))
+    }
+
+    pub(in crate::search) fn first_vector(
+        &self,
+        field: usize,
+        number: u64,
+    ) -> Result<Option<Bytes>, Failure> {
+        self.trees
+            .get(VECTORS, &super::vector_key(field, number, 0))
     }
 
     /// The ranks of the keys that start with `prefix`.
@@ -62,7 +71,7 @@ impl Index<'_> {
         mut visit: impl FnMut(&[u8], Row<'_>) -> Result<(), E>,
     ) -> Result<(), E> {
         let rows = self.trees.entries(tree, ranks, false);
-        let mut rows = rows.prefetching(tree == VECTORS);
+        let mut rows = rows.prefetching(matches!(tree, VECTORS | CODES));
         while let Some(row) = rows.next_row()? {
             visit(&row.key()?, row)?;
         }
@@ -92,9 +101,10 @@ impl Index<'_> {
                     .trees
                     .rank(tree, &terms::with_number(prefix, number_of(first)))?;
             }
-            let is_sparse = wanted.len() as u64 * ROWS_PER_DESCENT < ranks.end - start;
+            let span = number_of(&wanted[wanted.len() - 1]) - number_of(first);
+            let is_sparse = (wanted.len() as u64 - 1) * ROWS_PER_DESCENT <= span;
             let rows = self.trees.entries(tree, start..ranks.end, false);
-            let mut rows = rows.prefetching(tree == VECTORS && !is_sparse);
+            let mut rows = rows.prefetching(matches!(tree, VECTORS | CODES) && !is_sparse);
             while let Some(row) = rows.next_row()? {
                 let number = terms::number_at(&row.key()?, prefix.len())?;
                 if wanted.first().is_some_and(|next| number_of(next) < number) {

@@ -3,11 +3,11 @@
 use bytes::Bytes;
 
 use super::{
-    DOCUMENTS, IDS, Index, Listing, POSTINGS, Summary, VECTORS, WORDS, encode_count, terms,
-    vector_key,
+    DOCUMENTS, IDS, Index, Listing, POSTINGS, Posting, Summary, VECTORS, WORDS, terms, vector_key,
 };
 use crate::keyspace::Failure;
 use crate::keyspace::collection::padded;
+use crate::search::codes::has_codes;
 use crate::search::document::{Document, Unfit};
 use crate::search::schema::{FieldKind, Schema};
 
@@ -15,7 +15,7 @@ use crate::search::schema::{FieldKind, Schema};
 const FAILED_KEY_BYTES_MAX: usize = 128;
 
 impl Index<'_> {
-    /// Adds, replaces or removes the document at `key`. Returns the number of changed postings.
+    /// Adds, replaces or removes the document at `key`. Returns the work, in changed postings.
     pub(in crate::search) fn update(
         &mut self,
         schema: &Schema,
@@ -29,18 +29,21 @@ impl Index<'_> {
             (None, None) => return Ok(0),
         };
         self.counters.last_number = self.counters.last_number.max(number);
-        let old_terms = old.as_ref().map(Listing::terms).transpose()?;
+        let old_terms = old
+            .as_ref()
+            .map(|old| old.terms(schema.format))
+            .transpose()?;
         let new_terms = document.map_or(&[][..], |document| &document.terms);
         let changed =
             self.replace_postings(schema, number, &old_terms.unwrap_or_default(), new_terms)?;
-        self.replace_vectors(schema, number, document, old.is_some())?;
+        let coded = self.replace_vectors(schema, number, document, old.is_some())?;
 
         let id = terms::number_bytes(number);
         let old_summary = if let Some(document) = document {
             self.counters.total_length += document.length;
             if changed > 0 || old.is_none() {
                 self.trees
-                    .put(IDS, key, &Listing::encode(number, new_terms))?;
+                    .put(IDS, key, &Listing::encode(number, new_terms, schema.format))?;
             }
             self.trees
                 .put(DOCUMENTS, &id, &Summary::encode(key, document, schema))?
@@ -51,7 +54,7 @@ impl Index<'_> {
         if let Some(summary) = old_summary {
             self.counters.total_length -= Summary::decode(&summary)?.length;
         }
-        Ok(changed)
+        Ok(changed + coded)
     }
 
     pub(in crate::search) fn count_failure(&mut self, key: &[u8], Unfit(reason): Unfit) {
@@ -70,21 +73,21 @@ impl Index<'_> {
         &mut self,
         schema: &Schema,
         number: u64,
-        old: &[(&[u8], u64)],
-        new: &[(Vec<u8>, u64)],
+        old: &[Posting<'_>],
+        new: &[(Vec<u8>, Vec<u8>)],
     ) -> Result<usize, Failure> {
         let (mut old, mut changed) = (old.iter().peekable(), 0);
-        for (term, count) in new {
+        for (term, value) in new {
             while let Some((gone, _)) = old.next_if(|(old, _)| *old < &term[..]) {
                 self.remove_posting(schema, gone, number)?;
                 changed += 1;
             }
             let before = old.next_if(|(old, _)| *old == &term[..]);
-            if before.is_some_and(|(_, old_count)| old_count == count) {
+            if before.is_some_and(|(_, old)| old == value) {
                 continue;
             }
             let key = terms::with_number(term, number);
-            self.trees.put(POSTINGS, &key, &encode_count(*count))?;
+            self.trees.put(POSTINGS, &key, value)?;
             if let Some(word) = word_key(schema, term) {
                 self.trees.put(WORDS, &word, b"")?;
             }
@@ -115,16 +118,21 @@ impl Index<'_> {
         number: u64,
         document: Option<&Document>,
         existed: bool,
-    ) -> Result<(), Failure> {
+    ) -> Result<usize, Failure> {
+        let mut work = 0;
         let all = document.map_or(&[][..], |document| &document.vectors);
         for (field, definition) in schema.fields.iter().enumerate() {
-            if !matches!(definition.kind, FieldKind::Vector(_)) {
+            let FieldKind::Vector(definition) = &definition.kind else {
                 continue;
-            }
-            let mut kept = 0;
+            };
+            let (mut kept, mut changes) = (0, Vec::new());
             for (_, vector) in all.iter().filter(|(owner, _)| *owner == field) {
-                self.trees
-                    .put(VECTORS, &vector_key(field, number, kept), &padded(vector))?;
+                let old =
+                    self.trees
+                        .put(VECTORS, &vector_key(field, number, kept), &padded(vector))?;
+                if old.is_none_or(|old| !old.ends_with(vector)) {
+                    changes.push((kept, Some(&vector[..])));
+                }
                 kept += 1;
             }
             if existed {
@@ -134,9 +142,13 @@ impl Index<'_> {
                 )?;
                 self.trees
                     .remove_range(VECTORS, stored.start + kept as u64..stored.end)?;
+                changes.extend((kept..stored.count()).map(|position| (position, None)));
+            }
+            if !changes.is_empty() && has_codes(definition, schema.format) {
+                work += self.update_codes((field, definition), number, &changes)?;
             }
         }
-        Ok(())
+        Ok(work)
     }
 }
 

@@ -60,9 +60,10 @@ pub(super) fn tags(scanner: &mut Scanner<'_>, schema: &Schema, name: &Name) -> R
     let field = name.resolve(scanner, schema, "TAG")?;
     let mut nodes = Vec::new();
     loop {
-        let mut pattern = terms::tag(scanner)?;
+        let (written, as_words) = terms::tag(scanner)?;
         scanner.charge(1, 0)?;
-        if let Some(field) = field {
+        for mut pattern in [written].into_iter().chain(as_words) {
+            let Some(field) = field else { break };
             let definition = &schema.fields[field];
             if pattern == Pattern::Exact(Vec::new()) && !definition.indexes_empty {
                 return Err(empty_is_not_indexed());
@@ -239,6 +240,7 @@ fn probe(
         field,
         vector: Bytes::copy_from_slice(vector),
         distance_name: None,
+        ef_runtime: None,
     })
 }
 
@@ -298,9 +300,9 @@ fn set_vector_option(probe: &mut Probe, name: &[u8], value: &[u8]) -> Result<(),
             return refusal("Distance field was specified twice for vector query");
         }
         "YIELD_DISTANCE_AS" => probe.distance_name = Some(text::unescape(value).into()),
-        // These trade recall for speed, and every search is exact.
-        "EF_RUNTIME"
-        | "EPSILON"
+        "EF_RUNTIME" => probe.ef_runtime = parse_count(value),
+        // These tune Redis's own data structures.
+        "EPSILON"
         | "HYBRID_POLICY"
         | "BATCH_SIZE"
         | "SHARD_K_RATIO"

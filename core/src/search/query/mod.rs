@@ -94,6 +94,8 @@ pub(crate) struct Probe {
     pub(crate) vector: Bytes,
     /// The name of the distance in results. A KNN clause always has one: `__FIELD_score` by default.
     pub(crate) distance_name: Option<Bytes>,
+    /// The fewest candidates that an approximate search ranks exactly.
+    pub(crate) ef_runtime: Option<usize>,
 }
 
 /// The KNN clause.
@@ -106,7 +108,7 @@ pub(crate) struct Nearest {
 /// What the parser needs besides the text and the schema.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Syntax<'a> {
-    /// 1 or 2.
+    /// From 1 to 4. Those from 2 on have one syntax.
     pub(crate) dialect: u8,
     pub(crate) parameters: Vec<(&'a [u8], &'a [u8])>,
     /// VERBATIM: no word is `Stemmed`.
@@ -122,22 +124,58 @@ impl Query {
     pub(crate) fn distance_names(&self) -> Vec<&Bytes> {
         let nearest = self.nearest.iter();
         let mut names: Vec<_> = nearest.flat_map(|knn| &knn.probe.distance_name).collect();
-        let mut pending = vec![&self.filter];
-        while let Some(node) = pending.pop() {
-            match node {
-                Node::And(nodes) | Node::Or(nodes) => pending.extend(nodes.iter().rev()),
-                Node::Not(node) | Node::Optional(node) | Node::Weighted(_, node) => {
-                    pending.push(node)
-                }
-                Node::VectorRange { probe, .. } => names.extend(&probe.distance_name),
-                _ => {}
+        for node in self.filter.nodes(true) {
+            if let Node::VectorRange { probe, .. } = node {
+                names.extend(&probe.distance_name);
             }
         }
         names
+    }
+
+    /// The highest number of a field that it looks into.
+    pub(crate) fn last_field(&self) -> usize {
+        let named = self.filter.nodes(true).filter_map(|node| match node {
+            Node::Word { fields, .. } | Node::Phrase { fields, .. } => fields.iter().max().copied(),
+            Node::Tag { field, .. }
+            | Node::Range { field, .. }
+            | Node::Radius { field, .. }
+            | Node::Missing { field } => Some(*field),
+            Node::VectorRange { probe, .. } => Some(probe.field),
+            _ => None,
+        });
+        named
+            .chain(self.nearest.iter().map(|knn| knn.probe.field))
+            .max()
+            .unwrap_or(0)
+    }
+
+    /// Whether it has words, or a clause that is there only for the scores.
+    pub(crate) fn asks_for_ranking(&self) -> bool {
+        self.filter.nodes(false).any(|node| {
+            matches!(
+                node,
+                Node::Word { .. } | Node::Phrase { .. } | Node::Optional(_) | Node::Weighted(..)
+            )
+        })
     }
 }
 
 impl Node {
     /// Matches no document.
     pub(crate) const NOTHING: Node = Node::Or(Vec::new());
+
+    /// This node and those below it, in the order of the text.
+    pub(crate) fn nodes(&self, with_negated: bool) -> impl Iterator<Item = &Node> {
+        let mut pending = vec![self];
+        std::iter::from_fn(move || {
+            let node = pending.pop()?;
+            match node {
+                Node::And(nodes) | Node::Or(nodes) => pending.extend(nodes.iter().rev()),
+                Node::Not(inner) if with_negated => pending.push(inner),
+                Node::Optional(inner) | Node::Weighted(_, inner) => pending.push(inner),
+                _ => {}
+            }
+            Some(node)
+        })
+    }
 }

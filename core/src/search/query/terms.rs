@@ -37,7 +37,7 @@ pub(super) fn word(scanner: &mut Scanner<'_>) -> Result<Pattern, Reply> {
 fn bare_word(scanner: &mut Scanner<'_>) -> Result<Vec<u8>, Reply> {
     if scanner.accept("$") {
         let name = scanner.word()?;
-        return Ok(scanner.parameter(&name)?.to_vec());
+        return Ok(unescape_tag(scanner.parameter(&name)?));
     }
     match number_len(scanner.rest()) {
         Some(len) => Ok(scanner.take(len).to_vec()),
@@ -62,12 +62,13 @@ pub(super) fn number_len(text: &[u8]) -> Option<usize> {
     (!goes_on).then_some(end)
 }
 
-/// One tag of a list in braces, not yet folded.
-pub(super) fn tag(scanner: &mut Scanner<'_>) -> Result<Pattern, Reply> {
+/// One tag of a list in braces, not yet folded, and what Redis reads instead if that differs.
+pub(super) fn tag(scanner: &mut Scanner<'_>) -> Result<(Pattern, Option<Pattern>), Reply> {
     scanner.skip_spaces();
     if let Some(pattern) = wildcard(scanner)? {
-        return Ok(pattern);
+        return Ok((pattern, None));
     }
+    let mut as_words = None;
     let is_open_before = scanner.accept("*");
     let tag = if scanner.is_at_quote() {
         unescape_tag(scanner.quoted()?)
@@ -86,12 +87,29 @@ pub(super) fn tag(scanner: &mut Scanner<'_>) -> Result<Pattern, Reply> {
         if len == 0 {
             return Err(scanner.syntax_error());
         }
+        as_words = joined_words(&raw[..len]);
         unescape_tag(&raw[..len])
     };
-    Ok(affix(tag, is_open_before, scanner.accept("*")))
+    let pattern = affix(tag, is_open_before, scanner.accept("*"));
+    let as_words = as_words.filter(|words| matches!(&pattern, Pattern::Exact(tag) if tag != words));
+    Ok((pattern, as_words.map(Pattern::Exact)))
 }
 
-/// A backslash before a letter or a digit is a part of the tag.
+/// The words of a tag with one space between them; `None` if it has other punctuation.
+fn joined_words(mut raw: &[u8]) -> Option<Vec<u8>> {
+    let mut words = Vec::new();
+    while let Some(start) = raw.iter().position(|byte| !b" \t,.'".contains(byte)) {
+        raw = &raw[start..];
+        let len = number_len(raw).unwrap_or_else(|| text::word_len(raw));
+        words.extend((!words.is_empty()).then_some(b' '));
+        words.extend(unescape_tag(
+            raw.split_off(..len).filter(|word| !word.is_empty())?,
+        ));
+    }
+    (!words.is_empty()).then_some(words)
+}
+
+/// A backslash before a letter or a digit is a part of the tag or the parameter.
 fn unescape_tag(mut raw: &[u8]) -> Vec<u8> {
     let mut tag = Vec::with_capacity(raw.len());
     loop {

@@ -7,6 +7,7 @@ mod language;
 mod stop_words;
 
 use std::borrow::Cow;
+use std::ops::Range;
 
 pub(crate) use language::Language;
 pub(crate) use stop_words::StopWords;
@@ -16,14 +17,21 @@ pub(crate) use stop_words::StopWords;
 /// Every ASCII byte but letters, digits and `_` separates words. A backslash makes the next byte a
 /// part of the word.
 pub(crate) fn words(text: &[u8], mut visit: impl FnMut(&[u8])) {
+    placed_words(text, |word, _| visit(word));
+}
+
+/// As [`words`], with the bytes of `text` that each stands for.
+pub(super) fn placed_words(text: &[u8], mut visit: impl FnMut(&[u8], Range<usize>)) {
     let (mut unescaped, mut folded) = (Vec::new(), Vec::new());
     let mut rest = text;
     while let Some(start) = rest.iter().position(|&byte| starts_word(byte)) {
         let (word, after) = rest[start..].split_at(word_len(&rest[start..]));
         rest = after;
+        let end = text.len() - rest.len();
+        let span = end - word.len()..end;
         let is_plain = |byte: &u8| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'_');
         if word.iter().all(is_plain) {
-            visit(word);
+            visit(word, span);
             continue;
         }
         unescaped.clear();
@@ -31,7 +39,7 @@ pub(crate) fn words(text: &[u8], mut visit: impl FnMut(&[u8])) {
         folded.clear();
         fold_into(&unescaped, &mut folded);
         if !folded.is_empty() {
-            visit(&folded);
+            visit(&folded, span);
         }
     }
 }

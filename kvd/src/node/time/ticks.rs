@@ -68,9 +68,9 @@ impl Ticker {
         let Leadership::Mine { term } = self.core.leadership() else {
             return false;
         };
-        let may_grow = !self.core.disk.is_below();
+        let (level, may_grow) = (self.core.feature_level(), !self.core.disk.is_below());
         let Some(at) = self
-            .read_time(move |view| search::next_step_ms(view, may_grow))
+            .read_time(move |view| search::next_step_ms(view, level, may_grow))
             .await
         else {
             return false;

@@ -195,6 +195,7 @@ impl Connection {
                 action = Action::Effect(Effect::Reply(reply));
             }
         }
+        let has_data = is_exec || matches!(action, Action::Cursor(_));
         let guard = self
             .session
             .uses_leader(request.spec)
@@ -215,7 +216,7 @@ impl Connection {
         let failed = reply.as_ref().is_some_and(Reply::is_error);
         self.finish_session(&request, failed, started.elapsed());
         match reply {
-            Some(reply) if is_exec && reply.bytes() > OWN_BYTES => {
+            Some(reply) if has_data && reply.bytes() > OWN_BYTES => {
                 Box::pin(self.send_large(vec![reply], &[None])).await?;
             }
             Some(reply) => self.put(&reply),

@@ -14,6 +14,7 @@ mod sentinel;
 mod shards;
 mod transaction;
 
+use kvd_core::command::data::search::session::settings_reply;
 use kvd_core::command::session::effect::ReplyMode;
 use kvd_core::command::session::server::art;
 use kvd_core::command::{Action, Effect, time_reply};
@@ -66,6 +67,10 @@ pub(super) async fn handle(session: &mut Session, shared: &Shared, action: Actio
         Action::Compact => host.administer(Admin::Compact).await,
         Action::KillScript { function } => host.administer(Admin::KillScript { function }).await,
         Action::Status => host.administer(Admin::ClusterStatus).await,
+        Action::Cursor(request) => Box::pin(shared.reader.cursors().handle(session, request))
+            .await
+            .unwrap_or_else(|error| error),
+        Action::SearchSettings(pairs) => settings_reply(pairs, session.protocol),
         Action::MemoryStats => memory_stats(shared).await,
         Action::Modules => kvd_core::command::module_list(host.feature_level()),
         Action::Art => art(redis()),

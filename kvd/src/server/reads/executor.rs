@@ -19,6 +19,7 @@ use crate::access::{Access, Caller};
 use crate::node::Reading;
 use crate::push::ScriptReads;
 use crate::scripting::{self, ScriptContext, Scripts};
+use crate::server::cursors::{Cursor, CursorWriter, Cursors};
 use crate::server::host::Host;
 use crate::server::replies::{Collector, HeldReply, ReplyStore};
 use crate::server::request::Request;
@@ -35,6 +36,7 @@ pub(super) struct Seen {
     /// Why the first request, or the transaction, has to run again.
     pub(super) obstacle: Option<Obstacle>,
     pub(super) script_reads: ScriptReads,
+    pub(super) cursors: Vec<Cursor>,
     pub(super) missed: Vec<(Db, Bytes)>,
     pub(super) replies: Vec<HeldReply>,
     pub(super) lookups: Lookups,
@@ -69,6 +71,8 @@ pub(super) struct ReadOptions {
     /// For queries: the client's user if it is restricted, and when the first request arrived.
     pub(super) user: Option<Arc<User>>,
     pub(super) arrived: Instant,
+    pub(super) user_name: Bytes,
+    pub(super) approximates: bool,
 }
 
 pub(crate) struct ReadExecutor {
@@ -76,6 +80,7 @@ pub(crate) struct ReadExecutor {
     pub(crate) scripts: Arc<Scripts>,
     pub(crate) access: Arc<Access>,
     pub(crate) replies: Arc<ReplyStore>,
+    pub(crate) cursors: Arc<Cursors>,
 }
 
 impl ReadExecutor {
@@ -118,8 +123,7 @@ impl ReadExecutor {
                     return Ok(held.ok_or(Obstacle::NeedsWorker));
                 }
                 let on = (reading, &view);
-                let built =
-                    self.build(request.spec, &call, on, how, n == 0, &mut seen.script_reads)?;
+                let built = self.build(request.spec, &call, on, how, n == 0, &mut seen)?;
                 Ok::<_, storage::Error>(built.and_then(|reply| {
                     // The reply stays in memory while it is spooled.
                     allowance::reserve(0).map_err(|_| Obstacle::NeedsMemory)?;
@@ -166,20 +170,25 @@ impl ReadExecutor {
         (reading, view): (&Reading, &View<'_>),
         how: &ReadOptions,
         is_first: bool,
-        script_reads: &mut ScriptReads,
+        seen: &mut Seen,
     ) -> Result<Result<Reply, Obstacle>, storage::Error> {
         if spec.is_query() {
-            let began = if is_first {
+            let began = if is_first || how.together {
                 how.arrived
             } else {
                 Instant::now()
             };
+            let cursor = CursorWriter::new(&self.cursors, &how.user_name);
             let context = QueryContext {
                 protocol: how.protocol,
                 user: how.user.as_deref(),
                 elapsed: &|| began.elapsed(),
+                approximates: how.approximates,
+                cursor: Some(&cursor),
             };
-            return Ok(run_query(spec, call, view, context)?.ok_or(Obstacle::MustWait));
+            let reply = run_query(spec, call, view, context)?;
+            seen.cursors.extend(cursor.finished.take());
+            return Ok(reply.ok_or(Obstacle::MustWait));
         }
         if !spec.has(Flags::INTERPRETED) {
             return command::run_read(spec, call, view).map(Ok);
@@ -195,8 +204,10 @@ impl ReadExecutor {
             audience: self.host.audience(),
             access: &self.access,
         };
-        let (reply, reads) = self.scripts.read(spec, call, context, view)?;
-        script_reads.merge(&reads);
+        let (reply, reads) = self
+            .scripts
+            .read(spec, call, context, view, how.approximates)?;
+        seen.script_reads.merge(&reads);
         Ok(Ok(reply))
     }
 }

@@ -23,6 +23,7 @@ use self::permits::Permit;
 pub(super) use self::pool::Claim;
 use self::pool::ReadPool;
 pub(super) use self::views::{ReadAttempts, Views, failed};
+use super::cursors::Cursors;
 use super::host::{Condition, Host};
 use super::logins::Logins;
 use super::proposed::BatchError;
@@ -66,6 +67,10 @@ pub(crate) struct Reader {
 impl Reader {
     pub(super) fn replies(&self) -> &Arc<ReplyStore> {
         &self.executor.replies
+    }
+
+    pub(super) fn cursors(&self) -> &Arc<Cursors> {
+        &self.executor.cursors
     }
 
     /// Finds a place for large replies that were built elsewhere: shared memory, or else the spool.
@@ -198,6 +203,8 @@ impl Reader {
                 tracks_scripts: session.tracker.has_tracked_scripts(),
                 has_cached,
                 user: session.login.restricted().filter(|_| has_query).cloned(),
+                user_name: session.login.name.clone(),
+                approximates: session.settings.approximate_hnsw,
                 arrived,
             };
             let outcome = if let Some(Permit { running, slice }) = permit {
@@ -252,6 +259,9 @@ impl Reader {
                 Ok(seen) if seen.aborted => return (requests, Err(BatchError::Aborted)),
                 Ok(seen) => {
                     session.tracker.note_script_reads(&seen.script_reads);
+                    for cursor in seen.cursors {
+                        self.cursors().open(cursor);
+                    }
                     self.metrics.looked_up(seen.lookups);
                     for (db, key) in &seen.missed {
                         self.host.audience().topics.notify(*db, "keymiss", key);

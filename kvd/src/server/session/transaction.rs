@@ -18,6 +18,8 @@ pub(crate) struct Transaction {
     /// The size in a log entry, including the watched keys.
     bytes: usize,
     failed: bool,
+    has_write: bool,
+    has_query: bool,
     /// The database after the queued commands.
     db: Db,
 }
@@ -28,6 +30,8 @@ impl Transaction {
             requests: Vec::new(),
             bytes: watched_bytes(watched.keys().map(|(_, key)| key)),
             failed: false,
+            has_write: false,
+            has_query: false,
             db,
         }
     }
@@ -49,6 +53,13 @@ impl Transaction {
             self.fail();
             self.requests.clear();
             return Reply::error("ERR transaction is too large (max-entry-bytes)");
+        }
+        self.has_write |= request.spec.is_write();
+        self.has_query |= request.spec.is_query();
+        // A transaction with a write is logged, and a query never is.
+        if self.has_write && self.has_query && !self.failed {
+            self.fail();
+            return Reply::error("ERR a transaction cannot have both a search query and a write");
         }
         let args = request.args.detached();
         self.db = command::selected(request.spec, &args.slices()).unwrap_or(self.db);

@@ -4,7 +4,7 @@ use kvd::resp::Reply;
 use kvd_tests::shards::{add, start};
 use kvd_tests::{Client, Node, assert_equal_replicas, cluster, join, leader, shared, until};
 
-use super::corpus::{Corpus, search, serving};
+use super::corpus::{Corpus, serving};
 use crate::dialogue::{Dialogue as _, shown};
 
 /// Writes hashes with so many words that a fill or a deletion takes many steps.
@@ -159,7 +159,7 @@ fn a_user_needs_access_to_all_prefixes_of_an_index() {
 }
 
 #[test]
-fn transactions_and_scripts_update_indexes_but_cannot_query_them() {
+fn transactions_and_scripts_either_write_or_query() {
     let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
     let node = &cluster(temp.path(), &["redb"])[0];
@@ -185,10 +185,21 @@ fn transactions_and_scripts_update_indexes_but_cannot_query_them() {
         ));
         assert!(format!("{reply:?}").contains("not allowed"), "{reply:?}");
     }
-    assert_eq!(
-        Vec::from_iter(search(&mut client, "i", "@t:{x}")),
-        ["a", "b"]
+    client.asks(
+        "MULTI; FT.INFO i; DEL a; EXEC",
+        "OK; QUEUED; -ERR; -EXECABORT",
     );
+    client.asks(
+        "MULTI; FT.SEARCH i @t:{x} NOCONTENT; HGET a t; EXEC",
+        "OK; QUEUED; QUEUED; [[2 a b] x]",
+    );
+    let script = "EVAL_RO \"return redis.call('FT.SEARCH','i','*')\" 0";
+    client.asks(script, "[2 a [t x] b [t x]]");
+    client.asks(
+        "ACL SETUSER own on nopass ~own:* +@all; AUTH own any",
+        "OK; OK",
+    );
+    client.asks(script, "-NOPERM");
 }
 
 #[test]
@@ -218,4 +229,25 @@ fn indexes_and_shards_exclude_each_other() {
                 .call(&["FT.CREATE", "i", "SCHEMA", "t", "TAG"]),
         );
     }
+}
+
+#[test]
+fn the_leader_refills_an_index_once_the_level_has_risen() {
+    let (_shared, temp) = (shared(), tempfile::tempdir().unwrap());
+    let mut node = Node::new(temp.path(), "node", "redb").env("KVD_MAX_FEATURE_LEVEL", "10");
+    node.start();
+    let query = "FT.SEARCH i ismissing(@n) NOCONTENT DIALECT 2";
+    node.client().asks(
+        "FT.CREATE i ON JSON SCHEMA $[0] AS n NUMERIC INDEXMISSING; JSON.SET j $ [null]",
+        "OK; OK",
+    );
+    node.client().asks(query, "[1 j]");
+    node.kill();
+    node.set_env("KVD_MAX_FEATURE_LEVEL", None);
+    node.start();
+    until("the format has changed", || {
+        shown(&node.client().run("FT.INFO i")).contains("index_format 2")
+    });
+    node.client()
+        .asks(&format!("{query}; DEBUG CHECK-INDEX i"), "[0]; OK");
 }

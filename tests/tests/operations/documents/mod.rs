@@ -1,6 +1,7 @@
 //! JSON documents through a restart, an export, an import and a move between shards.
 
 mod corpus;
+mod cursors;
 mod deferral;
 mod indexes;
 mod tools;

@@ -221,3 +221,37 @@ fn a_scan_copies_the_indexes_of_each_database() {
     target.client().asks("SELECT 5; FT._LIST", "OK; [v]");
     corpus.check(&[target]);
 }
+
+#[test]
+fn an_import_reads_cbor_and_keeps_the_emptied_documents_of_redis_7() {
+    let (_shared, temp) = (shared(), tempfile::tempdir().unwrap());
+    let node = &cluster(temp.path(), &["redb"])[0];
+    let log = aof(
+        r#"JSON.SET k $ {"a":1}; JSON.DEL k $.a; JSON.SET k $.b 2; JSON.SET e $ [1]; JSON.DEL e $[0]"#,
+    );
+    for (version, kept) in [("7.4.2", "1"), ("8.8.0", "0")] {
+        let cbor = b"\x81\x45\xe2\x52\x38\xdf\x91\x2c\x04\x05\x02\x81\x01\x00";
+        let base = rdb(&[
+            b"\xfa",
+            &sized("redis-ver"),
+            &sized(version),
+            b"\xfa",
+            &sized("aof-preamble"),
+            &sized("1"),
+            b"\x07",
+            &sized("c"),
+            cbor,
+        ]);
+        import(
+            node,
+            &[&b"REDIS0009"[..], &base[9..base.len() - 8], &[0; 8], &log].concat(),
+            &["--replace"],
+            0,
+            &[],
+        );
+        node.client().asks(
+            "JSON.GET c; JSON.GET k .b; EXISTS e",
+            &format!("[1]; 2; {kept}"),
+        );
+    }
+}

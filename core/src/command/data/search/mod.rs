@@ -1,14 +1,13 @@
 //! The commands that change search indexes. `crate::search` does the work.
 
 pub(crate) mod query;
+pub mod session;
 #[cfg(test)]
 mod tests;
 pub(crate) mod unsupported;
 mod work;
 
-use std::sync::Arc;
-
-pub use self::query::{ACCESS_CHECK, DELETION_WAIT, QueryContext, run_query};
+pub use self::query::{ACCESS_CHECK, DELETION_WAIT, QueryContext, run_query, still_filling};
 pub use self::work::may_index;
 use crate::command::args::{error, is_word, syntax_error};
 use crate::command::table::columns::Family;
@@ -172,7 +171,7 @@ pub fn step(txn: &mut Txn<'_>, may_grow: bool) -> Result<Reply, storage::Error> 
 }
 
 fn create(call: &Call<'_>, txn: &mut Txn<'_>) -> Answer {
-    manage::create(txn, call.args[1], Arc::new(Schema::parse(&call.args[2..])?))?;
+    manage::create(txn, call.args[1], &Schema::parse(&call.args[2..])?)?;
     Ok(Reply::Ok)
 }
 

@@ -6,16 +6,17 @@
 use std::time::Duration;
 
 use super::{Change, deletes_documents};
-use crate::command::args::{error, printable, wrong_arity};
+use crate::command::args::{printable, wrong_arity};
 use crate::command::replicated::acl::User;
 use crate::command::table::columns::Family;
-use crate::command::table::flag_sets::{COSTLY, NOSCRIPT};
+use crate::command::table::flag_sets::COSTLY;
 use crate::command::{self, Answer, Call, Failure, Flags, Spec, contained, too_long};
 use crate::keyspace::View;
 use crate::level::DOCUMENTS_LEVEL;
 use crate::resp::{Protocol, Reply, refusal};
 use crate::search::aggregate::Aggregate;
 use crate::search::catalog::{Catalog, Definition};
+use crate::search::cursor::CursorSink;
 use crate::search::request::SearchRequest;
 use crate::search::schema::Schema;
 use crate::search::{self, Budget, info, inspect, manage};
@@ -29,6 +30,9 @@ pub struct QueryContext<'a> {
     pub user: Option<&'a User>,
     /// The time since the request arrived.
     pub elapsed: &'a dyn Fn() -> Duration,
+    /// A KNN clause on an HNSW field may miss some of the nearest vectors.
+    pub approximates: bool,
+    pub cursor: Option<&'a dyn CursorSink>,
 }
 
 /// `None` asks to be called again on a later view.
@@ -78,7 +82,7 @@ pub static DELETION_WAIT: Spec = row("ft._wait", -2, await_deletion);
 const fn row(name: &'static str, arity: i32, function: QueryFn) -> Spec {
     Spec::read(name, arity, without_client)
         .query(function)
-        .flags(COSTLY.with(NOSCRIPT).with(Flags::NO_MULTI))
+        .flags(COSTLY)
         .level(DOCUMENTS_LEVEL)
 }
 
@@ -104,48 +108,58 @@ pub fn run_query(
 
 /// The row's function for callers that have only a view. They cannot wait.
 fn without_client(call: &Call<'_>, view: &View<'_>) -> Answer {
-    let context = QueryContext {
-        protocol: Protocol::Resp2,
-        user: None,
-        elapsed: &|| Duration::ZERO,
-    };
+    let context = QueryContext::plain(&|| Duration::ZERO);
     let reply =
         run_query(command::lookup(call.args)?, call, view, context).map_err(Failure::Engine)?;
     Ok(reply.unwrap_or_else(still_filling))
 }
 
-fn still_filling() -> Reply {
+/// The reply of a query that cannot wait any longer.
+pub fn still_filling() -> Reply {
     Reply::error("TRYAGAIN the index is still being filled; FT.INFO shows its progress")
 }
 
 /// Whether the query can go on. It fails if it cannot wait any longer.
-fn is_filled(index: &Definition, budget: &Budget<'_>) -> Result<bool, Reply> {
-    if index.is_filling && !budget.has_time() {
+fn is_filled(index: &Definition, last_field: usize, budget: &Budget<'_>) -> Result<bool, Reply> {
+    if !index.is_ready_for(last_field) && !budget.has_time() {
         return Err(still_filling());
     }
-    Ok(!index.is_filling)
+    Ok(index.is_ready_for(last_field))
 }
 
-impl QueryContext<'_> {
-    fn may_access(&self, schema: &Schema, writes: bool) -> bool {
-        let is_allowed = |user: &User| {
-            schema
-                .prefixes
-                .iter()
-                .all(|prefix| user.may_access_prefix(prefix, writes))
-        };
-        self.user.is_none_or(is_allowed)
+/// Fails unless one selector of `user` allows both the request and all keys of the index.
+pub(super) fn check_user(
+    user: Option<&User>,
+    args: &[&[u8]],
+    schema: &Schema,
+) -> Result<(), Reply> {
+    let Some(user) = user else { return Ok(()) };
+    let spec = command::lookup(args)?;
+    if user.may_use_prefixes(spec, args, &schema.prefixes) {
+        return Ok(());
+    }
+    let action = if spec.is_write() { "change" } else { "query" };
+    refusal(format!(
+        "NOPERM User does not have the required permissions to {action} the index"
+    ))
+}
+
+impl<'a> QueryContext<'a> {
+    /// For an unrestricted client of RESP2 that wants exact answers and cannot have a cursor.
+    pub(crate) fn plain(elapsed: &'a dyn Fn() -> Duration) -> Self {
+        QueryContext {
+            protocol: Protocol::Resp2,
+            user: None,
+            elapsed,
+            approximates: false,
+            cursor: None,
+        }
     }
 
-    fn check_access(&self, schema: &Schema, writes: bool) -> Result<(), Reply> {
-        if !self.may_access(schema, writes) {
-            return error(if writes {
-                "NOPERM User does not have the required permissions to change the index"
-            } else {
-                "NOPERM User does not have the required permissions to query the index"
-            });
-        }
-        Ok(())
+    fn budget(&self, timeout_ms: Option<u64>) -> Budget<'a> {
+        let mut budget = Budget::new(self.elapsed, timeout_ms);
+        budget.approximates = self.approximates;
+        budget
     }
 
     /// The index that the first argument names, for a query of its contents.
@@ -159,7 +173,7 @@ impl QueryContext<'_> {
             let name = printable(&call.args[1][..call.args[1].len().min(256)]);
             return refusal(format!("{name}: no such index"));
         };
-        self.check_access(&index.schema, false)?;
+        check_user(self.user, call.args, &index.schema)?;
         Ok(index.clone())
     }
 }
@@ -167,17 +181,30 @@ impl QueryContext<'_> {
 fn search(call: &Call<'_>, view: &View<'_>, context: QueryContext<'_>) -> Attempt {
     let index = context.open(call, view)?;
     let request = SearchRequest::parse(&call.args[2..], &index.schema)?;
-    let budget = Budget::new(context.elapsed, request.timeout_ms);
+    let budget = context.budget(request.timeout_ms);
     let run = || search::search(view, &index, &request, &budget, context.protocol);
-    Ok(is_filled(&index, &budget)?.then(run).transpose()?)
+    Ok(is_filled(&index, request.query.last_field(), &budget)?
+        .then(run)
+        .transpose()?)
 }
 
 fn aggregate(call: &Call<'_>, view: &View<'_>, context: QueryContext<'_>) -> Attempt {
     let index = context.open(call, view)?;
     let request = Aggregate::parse(&call.args[2..], &index.schema)?;
-    let budget = Budget::new(context.elapsed, request.timeout_ms);
-    let run = || search::aggregate(view, &index, &request, &budget, context.protocol);
-    Ok(is_filled(&index, &budget)?.then(run).transpose()?)
+    let budget = context.budget(request.timeout_ms);
+    let run = || {
+        search::aggregate(
+            view,
+            &index,
+            &request,
+            &budget,
+            context.protocol,
+            context.cursor,
+        )
+    };
+    Ok(is_filled(&index, request.query.last_field(), &budget)?
+        .then(run)
+        .transpose()?)
 }
 
 fn tags(call: &Call<'_>, view: &View<'_>, context: QueryContext<'_>) -> Attempt {
@@ -186,7 +213,8 @@ fn tags(call: &Call<'_>, view: &View<'_>, context: QueryContext<'_>) -> Attempt 
         Budget::new(context.elapsed, None),
     );
     let run = || inspect::tags(view, &index, call.args[2], &budget);
-    Ok(is_filled(&index, &budget)?.then(run).transpose()?)
+    let field = index.schema.find(call.args[2]).unwrap_or(0);
+    Ok(is_filled(&index, field, &budget)?.then(run).transpose()?)
 }
 
 fn describe(call: &Call<'_>, view: &View<'_>, context: QueryContext<'_>) -> Attempt {
@@ -194,7 +222,7 @@ fn describe(call: &Call<'_>, view: &View<'_>, context: QueryContext<'_>) -> Atte
     let index = catalog
         .find(call.args[1])
         .ok_or_else(|| Reply::error(manage::UNKNOWN_INDEX))?;
-    context.check_access(&index.schema, false)?;
+    check_user(context.user, call.args, &index.schema)?;
     let statistics = inspect::statistics(view, index, &Budget::new(context.elapsed, None))?;
     Ok(Some(info::describe(
         &index.name,
@@ -204,11 +232,11 @@ fn describe(call: &Call<'_>, view: &View<'_>, context: QueryContext<'_>) -> Atte
     )))
 }
 
-fn list(_: &Call<'_>, view: &View<'_>, context: QueryContext<'_>) -> Attempt {
+fn list(call: &Call<'_>, view: &View<'_>, context: QueryContext<'_>) -> Attempt {
     let catalog = Catalog::read(view)?;
     let readable = catalog
         .visible()
-        .filter(|index| context.may_access(&index.schema, false));
+        .filter(|index| check_user(context.user, call.args, &index.schema).is_ok());
     Ok(Some(Reply::Set(
         readable
             .map(|index| Reply::Bulk(index.name.clone()))
@@ -226,12 +254,12 @@ fn check_access(call: &Call<'_>, view: &View<'_>, context: QueryContext<'_>) -> 
     let catalog = Catalog::read(view)?;
     let (name, unknown) = match Change::of(spec, args) {
         Change::Create(definition) => {
-            context.check_access(&Schema::parse(definition)?, true)?;
+            check_user(context.user, args, &Schema::parse(definition)?)?;
             return Ok(Some(Reply::Ok));
         }
         Change::Alias(name, alias) => {
             if let Some(owner) = catalog.find(alias) {
-                context.check_access(&owner.schema, true)?;
+                check_user(context.user, args, &owner.schema)?;
             }
             (name, manage::UNKNOWN_TARGET)
         }
@@ -243,9 +271,9 @@ fn check_access(call: &Call<'_>, view: &View<'_>, context: QueryContext<'_>) -> 
             context.user.map_or(Reply::Ok, |_| Reply::error(unknown)),
         ));
     };
-    context.check_access(&index.schema, true)?;
-    let is_ready =
-        !deletes_documents(spec, args) || is_filled(index, &Budget::new(context.elapsed, Some(0)))?;
+    check_user(context.user, args, &index.schema)?;
+    let is_ready = !deletes_documents(spec, args)
+        || is_filled(index, usize::MAX, &Budget::new(context.elapsed, Some(0)))?;
     Ok(is_ready.then_some(Reply::Ok))
 }
 

@@ -33,12 +33,10 @@ const FEATURES: &[(&[&str], &str)] = &[
         &["FT.PROFILE ", "FT.EXPLAIN"],
         "the profiles and plans of queries",
     ),
-    (&["FT.CURSOR "], "cursors"),
     (&["FT.SUG"], "suggestions"),
     (&["FT.SPELLCHECK "], "spelling correction"),
     (&["FT.DICT"], "dictionaries"),
     (&["FT.SYN"], "synonyms"),
-    (&["FT.CONFIG "], "the settings of search"),
     (
         &["FT.ADD ", "FT.DEL ", "FT.DROP ", "FT.GET ", "FT.MGET "],
         "the commands of RediSearch 1",

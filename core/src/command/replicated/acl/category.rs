@@ -86,6 +86,10 @@ impl Categories {
         })
     }
 
+    pub(super) fn and_dangerous(self) -> Self {
+        Categories(self.0 | DANGEROUS)
+    }
+
     pub(crate) fn has(self, other: Self) -> bool {
         self.0 & other.0 == other.0
     }

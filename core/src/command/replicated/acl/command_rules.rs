@@ -74,8 +74,20 @@ impl CommandRules {
     }
 
     pub(super) fn allows(&self, spec: &Spec, first_argument: Option<&[u8]>) -> bool {
-        let row = Row::new(spec, first_argument);
-        let last = self.rules.iter().rfind(|rule| rule.matches(&row));
+        self.allows_row(&Row::new(spec, first_argument))
+    }
+
+    /// The same for a request that an option makes `@dangerous`.
+    pub(super) fn allows_if_dangerous(&self, spec: &Spec, first_argument: &[u8]) -> bool {
+        let row = Row::new(spec, Some(first_argument));
+        self.allows_row(&Row {
+            categories: row.categories.and_dangerous(),
+            ..row
+        })
+    }
+
+    fn allows_row(&self, row: &Row<'_>) -> bool {
+        let last = self.rules.iter().rfind(|rule| rule.matches(row));
         last.map_or(self.all, |rule| rule.allows)
     }
 

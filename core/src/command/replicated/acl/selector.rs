@@ -2,6 +2,7 @@
 
 use super::command_rules::CommandRules;
 use super::denial::{Denial, RuleError};
+use crate::command::data::search::deletes_documents;
 use crate::command::table::behaviour::Channels;
 use crate::command::{Flags, Spec};
 use crate::level::Redis;
@@ -97,6 +98,9 @@ impl Selector {
 
     pub(super) fn check<'a>(&self, spec: &Spec, args: &[&'a [u8]]) -> Result<(), Denial<'a>> {
         if !spec.has(Flags::NO_AUTH) && !self.commands.allows(spec, args.get(1).copied()) {
+            return Err(Denial::Command(spec.name));
+        }
+        if deletes_documents(spec, args) && !self.commands.allows_if_dangerous(spec, args[1]) {
             return Err(Denial::Command(spec.name));
         }
         if !self.all_keys

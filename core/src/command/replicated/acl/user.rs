@@ -188,10 +188,19 @@ impl User {
             .any(|selector| selector.allows_key(key, true, false))
     }
 
-    /// Whether it may read every key that starts with `prefix`, and with `writes` also write it.
-    pub(crate) fn may_access_prefix(&self, prefix: &[u8], writes: bool) -> bool {
-        self.all_selectors()
-            .any(|selector| selector.allows_prefix(prefix, writes))
+    /// Whether one selector allows a request, and its kind of access to every key with these prefixes.
+    pub(crate) fn may_use_prefixes(
+        &self,
+        spec: &Spec,
+        args: &[&[u8]],
+        prefixes: &[bytes::Bytes],
+    ) -> bool {
+        self.all_selectors().any(|selector| {
+            selector.check(spec, args).is_ok()
+                && prefixes
+                    .iter()
+                    .all(|prefix| selector.allows_prefix(prefix, spec.is_write()))
+        })
     }
 
     pub fn may_subscribe(&self, name: &[u8], is_pattern: bool) -> bool {

@@ -1,6 +1,8 @@
 //! What the command scripts cannot show: steps, budgets, users, and the stored state.
 
+mod formats;
 mod model;
+mod vectors;
 
 use std::cell::Cell;
 use std::time::Duration;
@@ -10,14 +12,14 @@ use crate::command::replicated::acl::User;
 use crate::command::test_client::{TestClient, words};
 use crate::command::{Call, lookup, run_write};
 use crate::keyspace::Databases;
-use crate::level::DOCUMENTS_LEVEL;
-use crate::resp::{Protocol, Reply};
+use crate::level::SEARCH_LEVEL;
+use crate::resp::Reply;
 use crate::search;
 
 const CREATE: &str = "FT.CREATE i PREFIX 1 d: SCHEMA x TEXT t TAG";
 
 fn client() -> TestClient {
-    TestClient::at_level(DOCUMENTS_LEVEL)
+    TestClient::at_level(SEARCH_LEVEL)
 }
 
 /// A text of 500 words that no other has. Indexing five of them takes more than one step.
@@ -43,7 +45,7 @@ impl TestClient {
     /// Takes one step if the leader would, and returns whether it did.
     fn step(&mut self) -> bool {
         self.transact(|txn| {
-            let at = search::next_step_ms(&txn.view(), true).unwrap();
+            let at = search::next_step_ms(&txn.view(), txn.level(), true).unwrap();
             at.is_some_and(|at| at <= txn.replicated_ms()) && step(txn, true).unwrap() == Reply::Ok
         })
     }
@@ -66,12 +68,13 @@ impl TestClient {
         user: Option<&User>,
         elapsed: &dyn Fn() -> Duration,
     ) -> Option<Reply> {
-        let (args, protocol) = (words(line), Protocol::Resp2);
-        let context = QueryContext {
-            protocol,
-            user,
-            elapsed,
-        };
+        let (args, context) = (
+            words(line),
+            QueryContext {
+                user,
+                ..QueryContext::plain(elapsed)
+            },
+        );
         let spec = lookup(&args).unwrap();
         let spec = if spec.is_query() {
             spec
@@ -365,8 +368,17 @@ fn a_user_needs_access_to_every_key_of_the_prefixes() {
         ("~d:?:", false, false),
         ("~*:", false, false),
         ("~d:a:1* ~d:b:*", false, false),
+        ("~mine:* (~d:* +ttl +hget)", false, false),
+        ("~d:a:* (~d:b:* +@all)", false, false),
+        ("~mine:* (~d:* +@read)", true, false),
     ] {
-        let user = User::with_rules(&words(&format!("on +@all {patterns}")));
+        let user = {
+            let rules = format!("on +@all {patterns}");
+            let (own, selector) = rules.split_at(rules.find('(').unwrap_or(rules.len()));
+            let mut rules = words(own.trim());
+            rules.extend(Some(selector.as_bytes()).filter(|it| !it.is_empty()));
+            User::with_rules(&rules)
+        };
         let mut is_allowed = |line| match client.query(line, Some(&user), &|| Duration::ZERO) {
             Some(Reply::Error(text)) if text.starts_with("NOPERM") => false,
             reply => !reply.unwrap().is_error(),
@@ -386,5 +398,49 @@ fn a_user_needs_access_to_every_key_of_the_prefixes() {
         ] {
             assert_eq!(is_allowed(line), may_drop, "{patterns}: {line}");
         }
+    }
+}
+
+#[test]
+fn only_a_drop_with_its_documents_is_dangerous() {
+    for (rules, allowed) in [
+        ("+@all -@dangerous", [true, false]),
+        ("+@all -@dangerous +ft.dropindex", [true, true]),
+        ("+@dangerous", [false, false]),
+        ("+@search", [true, true]),
+    ] {
+        let user = User::with_rules(&words(&format!("on ~* {rules}")));
+        let allows = |line| {
+            user.check(lookup(&words(line)).unwrap(), &words(line))
+                .is_ok()
+        };
+        assert_eq!(
+            ["FT.DROPINDEX i", "FT.DROPINDEX i dd"].map(allows),
+            allowed,
+            "{rules}"
+        );
+        assert_eq!(allows("FT._DROPINDEXIFX i DD"), rules == "+@search");
+    }
+}
+
+#[test]
+fn a_first_page_reads_little_of_a_large_index() {
+    let mut client = client();
+    (0..2000).for_each(|n| client.ok(&format!("HSET d:{n} t all,t{n} x word")));
+    client.ok(CREATE);
+    client.settle();
+    client.ok("FT.AGGREGATE i * LOAD 1 t");
+    let all = client.read_bytes;
+    for line in [
+        "FT.AGGREGATE i * LOAD 1 t LIMIT 0 10",
+        "FT.SEARCH i @t:{all}",
+        "FT.SEARCH i (word)(@t:{t7})",
+    ] {
+        client.ok(line);
+        assert!(
+            5 * client.read_bytes < all,
+            "{line}: {} of {all}",
+            client.read_bytes
+        );
     }
 }

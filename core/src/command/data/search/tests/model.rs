@@ -1,15 +1,20 @@
 //! Random writes and queries, compared with a scan of all documents.
 
+use std::cell::RefCell;
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use rand::{RngExt, SeedableRng};
 
-use super::{client, long_text};
-use crate::command::test_client::TestClient;
+use super::{QueryContext, long_text, run_query};
+use crate::command::test_client::{TestClient, words};
+use crate::command::{Call, lookup};
+use crate::level::{DOCUMENTS_LEVEL, SEARCH_LEVEL};
 use crate::resp::Reply;
 use crate::search;
+use crate::search::cursor::{CursorSink, Paging};
 
 const KEYS: usize = 700;
 const TAGS: [&str; 5] = ["common", "common", "red", "Reddish", "blue"];
@@ -30,6 +35,20 @@ struct Model {
     random: StdRng,
     is_json: bool,
     queries: usize,
+}
+
+#[derive(Default)]
+struct LaterRows(RefCell<Vec<Reply>>);
+
+impl CursorSink for LaterRows {
+    fn add(&self, row: &Reply) -> Result<(), Reply> {
+        self.0.borrow_mut().push(row.clone());
+        Ok(())
+    }
+
+    fn finish(&self, _: Paging) -> u64 {
+        1
+    }
 }
 
 fn text(reply: &Reply) -> String {
@@ -338,8 +357,46 @@ impl Model {
         }
     }
 
+    /// The sorted keys from the first page of a cursor, and from its stored rows.
+    fn page_through(&mut self, query: &str) -> Vec<String> {
+        let (zero, later) = (vector(0.0), LaterRows::default());
+        let options = words("LOAD 1 __key WITHCURSOR COUNT 7 DIALECT 2 PARAMS 2 zero");
+        let args = [
+            &words("FT.AGGREGATE i")[..],
+            &[query.as_bytes()],
+            &options,
+            &[&zero],
+        ]
+        .concat();
+        let context = QueryContext {
+            cursor: Some(&later),
+            ..QueryContext::plain(&|| Duration::ZERO)
+        };
+        let reply = self.client.transact(|txn| {
+            run_query(
+                lookup(&args).unwrap(),
+                &Call::new(&args, 0),
+                &txn.view(),
+                context,
+            )
+        });
+        let Ok(Some(Reply::Array(parts))) = reply else {
+            panic!("{reply:?}")
+        };
+        let ([Reply::Array(page), id], later) = (&parts[..], later.0.take()) else {
+            panic!("{parts:?}")
+        };
+        assert!(page.len() <= 8 && (*id == Reply::Int(0)) == later.is_empty());
+        let key = |row: &Reply| match row {
+            Reply::Map(pairs) => text(&pairs[0].1),
+            other => panic!("{other:?}"),
+        };
+        let mut keys: Vec<_> = page[1..].iter().chain(&later).map(key).collect();
+        keys.sort();
+        keys
+    }
+
     fn compare(&mut self) {
-        self.client.settle();
         self.client.ok("DEBUG CHECK-INDEX i");
         let documents = self.scan();
         assert_eq!(self.search("*", "LIMIT 0 0").0, documents.len());
@@ -356,6 +413,7 @@ impl Model {
                 (expected.len(), expected.clone()),
                 "{query}"
             );
+            assert_eq!(self.page_through(&query), keys, "{query}");
             self.queries += usize::from(total > 0);
 
             let values = |keys: &[&String], field: &str, rank: fn(f64) -> f64| -> Vec<f64> {
@@ -390,7 +448,7 @@ impl Model {
     fn run(is_json: bool) {
         let random = StdRng::seed_from_u64(is_json.into());
         let mut model = Model {
-            client: client(),
+            client: TestClient::at_level(DOCUMENTS_LEVEL),
             random,
             is_json,
             queries: 0,
@@ -399,7 +457,12 @@ impl Model {
         for round in 0..14 {
             match round % 7 {
                 0 => model.create(),
-                2 => model.client.reload_from_snapshot(),
+                2 => {
+                    model.client.level = SEARCH_LEVEL;
+                    assert_eq!(model.client.step(), round == 2, "a refill begins");
+                    model.client.reload_from_snapshot();
+                    model.compare();
+                }
                 3 => {
                     // The index is away for the writes of one round, and then returns with its keys.
                     model.client.ok("SWAPDB 0 2");
@@ -421,6 +484,7 @@ impl Model {
                 _ => {}
             }
             (0..150).for_each(|_| model.write());
+            model.client.settle();
             model.compare();
         }
         assert!(

@@ -1,0 +1,92 @@
+//! Approximate nearest neighbours, compared with the exact ones.
+
+use std::time::Duration;
+
+use rand::rngs::StdRng;
+use rand::{RngExt as _, SeedableRng as _};
+
+use super::{QueryContext, client, run_query};
+use crate::command::test_client::{TestClient, words};
+use crate::command::{Call, lookup};
+use crate::resp::Reply;
+
+/// Like embeddings, they lie far from the origin.
+fn vector(random: &mut StdRng) -> Vec<u8> {
+    (0..100)
+        .flat_map(|_| random.random_range(3.0_f32..5.0).to_le_bytes())
+        .collect()
+}
+
+/// The keys, and the bytes that were read.
+fn nearest(
+    client: &mut TestClient,
+    query: &str,
+    probe: &[u8],
+    approximates: bool,
+) -> (Vec<Reply>, usize) {
+    let args = [
+        &words("FT.SEARCH i")[..],
+        &[query.as_bytes()],
+        &words("NOCONTENT DIALECT 2 PARAMS 2 q"),
+        &[probe],
+    ]
+    .concat();
+    let context = QueryContext {
+        approximates,
+        ..QueryContext::plain(&|| Duration::ZERO)
+    };
+    match client.transact(|txn| {
+        run_query(
+            lookup(&args).unwrap(),
+            &Call::new(&args, 0),
+            &txn.view(),
+            context,
+        )
+    }) {
+        Ok(Some(Reply::Array(parts))) => (parts[1..].to_vec(), client.read_bytes),
+        other => panic!("{query}: {other:?}"),
+    }
+}
+
+#[test]
+fn codes_find_nearly_all_neighbours_and_follow_changes() {
+    let (mut client, mut random) = (client(), StdRng::seed_from_u64(1));
+    let mut write = |client: &mut TestClient, n: usize| {
+        let line = format!("HSET d:{n} t t{} v", n % 2);
+        client.run_args(&[&words(&line)[..], &[&vector(&mut random)]].concat());
+    };
+    (0..1200).for_each(|n| write(&mut client, n));
+    let fields = ["L2", "COSINE", "IP"]
+        .map(|it| format!("v AS {it} VECTOR HNSW 6 TYPE FLOAT32 DIM 100 DISTANCE_METRIC {it}"));
+    client.ok(&format!("FT.CREATE i SCHEMA t TAG v AS flat VECTOR FLAT 6 TYPE FLOAT32 DIM 100 DISTANCE_METRIC L2 {}", fields.join(" ")));
+    client.settle();
+    for n in 0..20 {
+        write(&mut client, n);
+        client.ok(&format!("DEL d:{}", 100 + n));
+        client.ok(&format!("HDEL d:{} v", 200 + n));
+        client.ok(&format!("PEXPIRE d:{} 1", 300 + n));
+    }
+    client.now_ms += 10;
+    client.ok("DEBUG CHECK-INDEX i");
+    for (query, is_exact) in [
+        ("*=>[KNN 10 @L2 $q]", false),
+        ("*=>[KNN 10 @IP $q]", false),
+        ("@t:{t1}=>[KNN 10 @COSINE $q]", false),
+        ("*=>[KNN 10 @flat $q]", true),
+    ] {
+        let mut found = 0;
+        for _ in 0..8 {
+            let probe = vector(&mut random);
+            let [exact, approximate] =
+                [false, true].map(|it| nearest(&mut client, query, &probe, it));
+            // Other tests may have pushed the catalog out of its cache.
+            assert_eq!(exact.1.abs_diff(approximate.1) < 1000, is_exact, "{query}");
+            found += approximate
+                .0
+                .iter()
+                .filter(|key| exact.0.contains(key))
+                .count();
+        }
+        assert!(found >= 76, "{query}: {found} of 80");
+    }
+}
