@@ -1,12 +1,15 @@
 //! Turns a client's requests into a command batch, and proposes it.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use derive_new::new;
 use kvd_core::command::{self, Flags};
 use kvd_core::keyspace::Db;
 use kvd_core::level::{DATA_TYPES_LEVEL, DOCUMENTS_LEVEL};
 use kvd_core::resp::Reply;
+use tokio::sync::Semaphore;
+use tokio::time::timeout;
 
 use super::blocked::BlockedClients;
 use super::host::{Condition, Host, internal};
@@ -16,6 +19,12 @@ use super::request::Request;
 use super::session::{Session, Watched};
 use crate::raft::apply::scripts::rehearsal::has_scripts;
 use crate::raft::entry::{Group, GroupBuilder, Rule};
+
+/// A proposal copies its requests. Those of this size wait for room, so that few are in memory twice.
+const LARGE_BYTES: usize = 256 << 10;
+const COPIED_BYTES_MAX: usize = 16 << 20;
+/// A large proposal then goes on regardless. Without a leader, the deadlines of all would add up.
+const ROOM_WAIT_MAX: Duration = Duration::from_secs(2);
 
 /// Whether apply may execute only the first requests of a batch; see `apply::entries::deferral`.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -32,6 +41,8 @@ pub(crate) struct Writer {
     host: Arc<dyn Host>,
     logins: Arc<Logins>,
     blocked: Arc<BlockedClients>,
+    #[new(value = "Semaphore::new(COPIED_BYTES_MAX)")]
+    room: Semaphore,
 }
 
 impl Writer {
@@ -105,6 +116,15 @@ impl Writer {
         watched: &Watched,
         grant: Option<u64>,
     ) -> Result<(Extent, Vec<Reply>), BatchError> {
+        let bytes: usize = requests.clone().map(Request::bytes).sum();
+        let mut room = None;
+        if bytes >= LARGE_BYTES {
+            // One huge request leaves room for the others.
+            let wait = self
+                .room
+                .acquire_many(bytes.min(COPIED_BYTES_MAX / 2) as u32);
+            room = Box::pin(timeout(ROOM_WAIT_MAX, wait)).await.ok();
+        }
         let (mut group, selects) = encode(requests.clone(), watched);
         group.grant = grant;
         group.author = session.tracker.author();
@@ -121,6 +141,7 @@ impl Writer {
         }
         let commands = group.len();
         let proposed = self.host.propose(group).await;
+        drop(room);
         session.record_write(proposed.index());
         let (extent, mut replies) = match proposed {
             Proposed::Executed {

@@ -92,7 +92,7 @@ impl Connection {
             {
                 return Next::Incomplete(0);
             }
-            let taken = input.split_to(consumed).freeze();
+            let taken = self.socket.take_request(consumed);
             return Next::Args(Args::new(inline.unwrap_or(taken), ranges));
         }
     }

@@ -17,7 +17,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
-use bytes::{Buf as _, BytesMut};
+use bytes::{Buf as _, BufMut as _, Bytes, BytesMut};
 use futures_util::FutureExt as _;
 use kvd_core::command::session::effect::ClientKind;
 use kvd_core::resp::OutputBuffer;
@@ -30,8 +30,8 @@ use crate::server::clients::{ClientEntry, Clients};
 
 /// Input buffers grow in steps of this size, whatever length a request announces.
 const INPUT_STEP: usize = 64 << 10;
-/// An input buffer that grew beyond this is freed once it is empty.
-const INPUT_KEPT: usize = 1 << 20;
+/// A request beyond this size takes the input buffer with it.
+const INPUT_KEPT: usize = 256 << 10;
 /// Pending output of this size is written before more replies are encoded.
 const FLUSH_BYTES: usize = 256 << 10;
 /// The most slices in one vectored write.
@@ -58,8 +58,6 @@ pub(super) struct Socket {
     metrics: Arc<Metrics>,
     /// The bytes that the parser works on.
     pub(super) input: BytesMut,
-    /// The most bytes that the current allocation of `input` has held.
-    input_peak: usize,
     /// Bytes that follow `input`, in chunks that are freed as they are consumed.
     read_ahead: VecDeque<BytesMut>,
     read_ahead_bytes: usize,
@@ -96,7 +94,6 @@ impl Socket {
             entry,
             metrics,
             input: BytesMut::new(),
-            input_peak: 0,
             read_ahead: VecDeque::new(),
             read_ahead_bytes: 0,
             query_bytes_max: usize::MAX,
@@ -172,8 +169,16 @@ impl Socket {
         };
         self.set_read_ahead_bytes(self.read_ahead_bytes - chunk.len());
         self.input.unsplit(chunk);
-        self.input_peak = self.input_peak.max(self.input.len());
         true
+    }
+
+    /// Takes the first `len` bytes of the input.
+    pub(super) fn take_request(&mut self, len: usize) -> Bytes {
+        let request = self.input.split_to(len).freeze();
+        if len > INPUT_KEPT {
+            self.input = BytesMut::from(&self.input[..]);
+        }
+        request
     }
 
     /// Reads from the stream into `input`, whose request lacks at least `needed` bytes.
@@ -183,16 +188,14 @@ impl Socket {
         needed: usize,
     ) -> Poll<Result<(), Disconnected>> {
         debug_assert!(self.read_ahead.is_empty(), "input would be reordered");
-        if self.input.is_empty() && self.input_peak > INPUT_KEPT {
-            (self.input, self.input_peak) = (BytesMut::new(), 0);
-        }
         self.input.reserve(needed.clamp(INPUT_STEP / 4, INPUT_STEP));
         self.report_buffers();
-        let read = ready!(pin!(self.stream.read_buf(&mut self.input)).poll(cx));
+        // The buffer doubles as it grows. Later requests wait in the kernel instead of filling it.
+        let mut room = (&mut self.input).limit(needed.max(INPUT_KEPT));
+        let read = ready!(pin!(self.stream.read_buf(&mut room)).poll(cx));
         let Ok(count @ 1..) = read else {
             return Poll::Ready(Err(Disconnected));
         };
-        self.input_peak = self.input_peak.max(self.input.len());
         self.metrics.input_bytes.fetch_add(count as u64, Relaxed);
         Poll::Ready(Ok(()))
     }
