@@ -118,7 +118,7 @@ impl Execution<'_, '_> {
     fn query(&self, spec: &Spec, call: &Call<'_>, protocol: Protocol) -> Result<Reply, Failure> {
         let Data::View { approximates, .. } = self.data else {
             return refusal(
-                "ERR a search query is not allowed in a script that may write; use EVAL_RO",
+                "ERR a search query in a script needs EVAL_RO or FCALL_RO, outside a transaction that writes",
             );
         };
         let began = Instant::now();

@@ -16,6 +16,7 @@ use kvd_core::command::data::search::session::{CursorRequest, check_cursor_acces
 use kvd_core::lock::Locked as _;
 use kvd_core::resp::{self, OutputBuffer, Protocol, Reply, ReplyDecoder, refusal};
 use kvd_core::search::cursor::{CursorSink, PAGE_BYTES_MAX, Paging};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::session::Session;
@@ -38,6 +39,9 @@ pub(crate) struct Cursors {
     /// Each with the time at which it expires.
     #[new(default)]
     open: Mutex<BTreeMap<CursorKey, (Instant, Cursor)>>,
+    /// By user. A cursor also holds its place while it is written or read.
+    #[new(default)]
+    places: Mutex<BTreeMap<Bytes, Arc<Semaphore>>>,
 }
 
 pub(super) struct Cursor {
@@ -53,6 +57,7 @@ struct StoredRows {
     decoder: ReplyDecoder,
     spooled: VecDeque<SpooledPiece>,
     tail: OutputBuffer,
+    _place: Option<OwnedSemaphorePermit>,
 }
 
 /// Takes the rows of one query. The query may run again, so only [`Cursors::open`] publishes them.
@@ -69,10 +74,8 @@ pub(super) struct CursorWriter<'a> {
 impl CursorSink for CursorWriter<'_> {
     fn add(&self, row: &Reply) -> Result<(), Reply> {
         let rows = &mut *self.rows.borrow_mut();
-        if rows.count == 0 && self.cursors.count_of(self.user) >= USER_CURSORS_MAX {
-            return refusal(format!(
-                "ERR too many open cursors: the limit is {USER_CURSORS_MAX} for each user"
-            ));
+        if rows.count == 0 {
+            rows._place = Some(self.cursors.take_place(self.user)?);
         }
         rows.count += 1;
         resp::write(row, Protocol::Resp3, &mut rows.tail);
@@ -125,11 +128,16 @@ impl Cursors {
             .insert(cursor.key.clone(), (expires, cursor));
     }
 
-    fn count_of(&self, user: &Bytes) -> usize {
-        self.open
-            .locked()
-            .range((user.clone(), 0)..(user.clone(), u64::MAX))
-            .count()
+    fn take_place(&self, user: &Bytes) -> Result<OwnedSemaphorePermit, Reply> {
+        let mut places = self.places.locked();
+        let own = places
+            .entry(user.clone())
+            .or_insert_with(|| Arc::new(Semaphore::new(USER_CURSORS_MAX)));
+        own.clone().try_acquire_owned().or_else(|_| {
+            refusal(format!(
+                "ERR too many open cursors: the limit is {USER_CURSORS_MAX} for each user"
+            ))
+        })
     }
 
     /// Frees the space of expired cursors, for ever.
@@ -138,6 +146,9 @@ impl Cursors {
             sleep(EXPIRY_INTERVAL).await;
             let now = Instant::now();
             self.open.locked().retain(|_, (expires, _)| *expires > now);
+            self.places
+                .locked()
+                .retain(|_, own| own.available_permits() < USER_CURSORS_MAX);
         }
     }
 

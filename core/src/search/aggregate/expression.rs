@@ -153,7 +153,17 @@ impl Operator {
 fn compare(left: &Value, right: &Value) -> Option<Ordering> {
     match (left, right) {
         (Value::Number(..), _) | (_, Value::Number(..)) => {
-            left.number()?.partial_cmp(&right.number()?)
+            let number = left.number()?;
+            let order = number.partial_cmp(&right.number()?)?;
+            // A literal or a result is rounded already.
+            let is_rounded = [left, right]
+                .iter()
+                .any(|it| matches!(it, Value::Number(_, None)));
+            Some(if is_rounded {
+                order
+            } else {
+                order.then_with(|| left.order_of_digits(right, number))
+            })
         }
         _ => (left.is_absent() == right.is_absent()).then(|| left.cmp(right)),
     }

@@ -90,6 +90,20 @@ impl Value {
         }
     }
 
+    /// Orders two values that round to the same double, such as ids of 64 bits.
+    pub(super) fn order_of_digits(&self, other: &Value, rounded: f64) -> Ordering {
+        if rounded.abs() < number::EXACT_MAX {
+            return Ordering::Equal;
+        }
+        let [left, right] = [self, other].map(|value| match value {
+            Value::Text(text) | Value::Number(_, Some(text)) => String::from_utf8_lossy(text)
+                .parse()
+                .unwrap_or(rounded as i128),
+            _ => rounded as i128,
+        });
+        left.cmp(&right)
+    }
+
     fn rank(&self) -> u8 {
         match self {
             Value::Number(number, _) => u8::from(number.is_nan()),
@@ -116,7 +130,10 @@ impl Ord for Value {
     fn cmp(&self, other: &Self) -> Ordering {
         let by_rank = || self.rank().cmp(&other.rank());
         match (self, other) {
-            (Value::Number(a, _), Value::Number(b, _)) => a.partial_cmp(b).unwrap_or_else(by_rank),
+            (Value::Number(a, _), Value::Number(b, _)) => match a.partial_cmp(b) {
+                Some(Ordering::Equal) => self.order_of_digits(other, *a),
+                order => order.unwrap_or_else(by_rank),
+            },
             (Value::Text(a), Value::Text(b)) => a.cmp(b),
             (Value::List(a), Value::List(b)) => a.cmp(b),
             _ => by_rank(),

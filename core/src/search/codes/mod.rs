@@ -66,23 +66,25 @@ impl<'f> Coder<'f> {
         }
     }
 
-    /// The centre as it is stored.
+    /// The centre as it is stored. It is a median without the vectors of zeros, so that neither outliers
+    /// nor placeholders move it.
     pub(super) fn centre_of<'v>(
         field: &VectorField,
         vectors: impl Iterator<Item = &'v [u8]>,
     ) -> Vec<u8> {
-        let mut sums = vec![0.0; field.dimensions];
-        for vector in vectors.take(CENTRE_VECTORS) {
-            for (sum, number) in sums.iter_mut().zip(prepared(field, vector)) {
-                *sum += if (number as f32).is_finite() {
-                    number
-                } else {
-                    0.0
-                };
-            }
-        }
-        sums.iter()
-            .flat_map(|sum| ((sum / CENTRE_VECTORS as f64) as f32).to_le_bytes())
+        let vectors: Vec<Vec<f32>> = (vectors.take(CENTRE_VECTORS))
+            .map(|vector| Vec::from_iter(prepared(field, vector).iter().map(|it| *it as f32)))
+            .filter(|numbers| {
+                numbers.iter().all(|it| it.is_finite()) && numbers.iter().any(|it| *it != 0.0)
+            })
+            .collect();
+        let median = |at: usize| {
+            let mut numbers: Vec<f32> = vectors.iter().map(|numbers| numbers[at]).collect();
+            numbers.sort_unstable_by(f32::total_cmp);
+            numbers.get(numbers.len() / 2).copied().unwrap_or(0.0)
+        };
+        (0..field.dimensions)
+            .flat_map(|at| median(at).to_le_bytes())
             .collect()
     }
 
@@ -261,7 +263,7 @@ mod tests {
         }
         assert_eq!(
             xxhash_rust::xxh3::xxh3_64(&blocks.concat()),
-            5_012_940_529_440_412_469
+            1_277_654_811_795_767_657
         );
     }
 }

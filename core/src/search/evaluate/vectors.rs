@@ -58,13 +58,19 @@ impl Lowest {
             self.trim();
         }
         if hit.score <= self.bound {
-            budget.push(&mut self.hits, hit)
-        } else {
-            Ok(())
+            budget.push(&mut self.hits, hit)?;
         }
+        Ok(())
     }
 
     fn trim(&mut self) {
+        // A document with several vectors takes one place.
+        self.hits.sort_unstable_by(|left, right| {
+            left.number
+                .cmp(&right.number)
+                .then(left.score.total_cmp(&right.score))
+        });
+        self.hits.dedup_by_key(|hit| hit.number);
         if self.hits.len() > self.count {
             let order = |left: &Hit, right: &Hit| {
                 left.score
@@ -80,7 +86,6 @@ impl Lowest {
     fn finish(mut self) -> Vec<Hit> {
         self.trim();
         self.hits.sort_unstable_by_key(|hit| hit.number);
-        self.hits.dedup_by_key(|hit| hit.number);
         self.hits
     }
 }
@@ -155,9 +160,7 @@ impl<'s> Searcher<'s> {
         among: Option<&[(u64, u32)]>,
     ) -> Found<Option<Vec<Hit>>> {
         let probe = &nearest.probe;
-        let coder = self
-            .budget
-            .approximates
+        let coder = (self.budget.approximates && has_codes(field, self.schema.format))
             .then(|| self.index.coder(probe.field, field));
         let Some(coder) = coder.transpose()?.flatten() else {
             return Ok(None);
@@ -219,7 +222,7 @@ impl<'s> Searcher<'s> {
             waiting.add(block, row, bytes, &mut estimate)
         })?;
         waiting.drain(&mut estimate)?;
-        // Few documents may own the nearest vectors, and a vector with huge numbers has no estimate.
+        // A vector with huge numbers has no estimate.
         Ok(Some(best.finish()).filter(|hits| hits.len() >= nearest.count))
     }
 

@@ -80,3 +80,22 @@ fn a_cursor_that_is_gone_or_anothers_is_an_error() {
     node.start();
     node.client().asks(&read(id), "-Cursor");
 }
+
+#[test]
+fn the_limit_of_cursors_holds_within_one_transaction() {
+    let (_shared, temp) = (shared(), tempfile::tempdir().unwrap());
+    let node = &cluster(temp.path(), &["redb"])[0];
+    let mut client = node.client();
+    client.asks(
+        "FT.CREATE i SCHEMA n NUMERIC; HSET a n 1; HSET b n 2; MULTI",
+        "OK; 1; 1; OK",
+    );
+    (0..1030).for_each(|_| client.asks("FT.AGGREGATE i * WITHCURSOR COUNT 1", "QUEUED"));
+    let Reply::Array(replies) = client.run("EXEC") else {
+        panic!("not executed")
+    };
+    assert_eq!(
+        replies.iter().filter(|reply| !reply.is_error()).count(),
+        1024
+    );
+}

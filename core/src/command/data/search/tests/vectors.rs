@@ -90,3 +90,26 @@ fn codes_find_nearly_all_neighbours_and_follow_changes() {
         assert!(found >= 76, "{query}: {found} of 80");
     }
 }
+
+#[test]
+fn an_outlier_placeholders_and_similar_vectors_of_one_document_spoil_no_answer() {
+    let (mut client, mut random) = (client(), StdRng::seed_from_u64(2));
+    client.ok("FT.CREATE i ON JSON SCHEMA $[*] AS v VECTOR HNSW 6 TYPE FLOAT32 DIM 100 DISTANCE_METRIC L2");
+    client.settle();
+    for n in 0..400 {
+        let factor = match n {
+            0 => 10_000,
+            1..10 => 0,
+            _ => 1,
+        };
+        let numbers: Vec<u32> = (0..100)
+            .map(|_| factor * random.random_range(3..6))
+            .collect();
+        let document = format!("{:?}", vec![numbers; 16]).replace(' ', "");
+        client.ok(&format!("JSON.SET d:{n} $ {document}"));
+    }
+    let probe = vector(&mut random);
+    let [exact, approximate] =
+        [false, true].map(|it| nearest(&mut client, "*=>[KNN 10 @v $q]", &probe, it).0);
+    assert_eq!((approximate.len(), approximate), (10, exact));
+}
