@@ -34,11 +34,15 @@ impl Zipf {
 
     /// A key's number, below `keys`.
     pub(crate) fn sample(&self, random: &mut Random) -> u64 {
+        self.rank(random) * Self::SCATTER % self.keys
+    }
+
+    /// The most frequent is 1.
+    pub(crate) fn rank(&self, random: &mut Random) -> u64 {
         const STEPS: u64 = 1 << 53;
         let [low, high] = self.bounds;
         let uniform = low + (high - low) * random.below(STEPS) as f64 / STEPS as f64;
-        let rank = (uniform.powf(1.0 / (1.0 - Self::EXPONENT)) + 0.5) as u64;
-        rank * Self::SCATTER % self.keys
+        (uniform.powf(1.0 / (1.0 - Self::EXPONENT)) + 0.5) as u64
     }
 }
 

@@ -21,6 +21,14 @@ pub(super) const ROWS: &[Row] = &[
     row("search-tag", "TAG query for 10 of a million", "10 of 100,000", Figure::Tag).at_least(0.7),
     nearest("search-768", "time for 10 nearest of 100,000, 768 floats", 768).at_most(3.0),
     nearest("search-1536", "the same, 1,536 floats", 1536),
+    row("search-limit", "ms for 10 rows of 500,000", "-", Figure::Aggregation("LOAD 1 n LIMIT 0 10")).at_most(1.0),
+    row("search-group", "ms to group 500,000", "-", Figure::Aggregation("GROUPBY 1 @t REDUCE COUNT 0")).at_most(164.0),
+    row("search-word", "ms for a common word in 100,000 texts", "-", Figure::Words("w1")).at_most(10.0),
+    row("search-phrase", "ms for a phrase of two", "-", Figure::Words("\"w2 w3\"")).at_most(15.0),
+    row("search-codes", "ms for about the 10 nearest of 100,000, 768 floats", "-",
+        Figure::Approximate { is_large: false }).at_most(3.0),
+    row("search-million", "the same of a million, 384 floats, `--maxmemory 256mb`", "-",
+        Figure::Approximate { is_large: true }).at_most(25.0),
 ];
 
 const JSON_SET: &str = "JSON.SET doc:__rand_int__ $ <document>";

@@ -1,6 +1,7 @@
 //! The cost of keeping search indexes, and of their queries.
 
 mod queries;
+mod scans;
 mod upkeep;
 
 use std::ops::Range;
@@ -34,6 +35,12 @@ pub(crate) enum Figure {
     Tag,
     /// The time of a KNN query on vectors of this many floats, against a plain loop's.
     Nearest(usize),
+    /// The time of an aggregation with these steps.
+    Aggregation(&'static str),
+    /// The time of this query in texts.
+    Words(&'static str),
+    /// The time of an approximate KNN query. A large index exceeds the budget.
+    Approximate { is_large: bool },
 }
 
 const ITEM_INDEX: &str = "FT.CREATE items PREFIX 1 item: SCHEMA owner TAG price NUMERIC";
@@ -47,6 +54,9 @@ pub(crate) fn measure(row: &Row, figure: Figure, setup: &Setup) -> Result<Outcom
         Figure::Text => upkeep::text(row, setup),
         Figure::Fill => upkeep::fill(row, setup),
         Figure::Budget => queries::budget(row, setup),
+        Figure::Aggregation(steps) => scans::aggregation(row, steps, setup),
+        Figure::Words(query) => scans::words(row, query, setup),
+        Figure::Approximate { is_large } => scans::approximate(row, is_large, setup),
         Figure::Tag => queries::tag(row, setup),
         Figure::Nearest(dimensions) => queries::nearest(row, dimensions, setup),
     }

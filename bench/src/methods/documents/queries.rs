@@ -116,7 +116,7 @@ pub(super) fn nearest(row: &Row, dimensions: usize, setup: &Setup) -> Result<Out
 }
 
 /// The key of the last result.
-fn tenth_nearest(store: &mut Store, probe: &[f32]) -> Result<Option<String>> {
+pub(super) fn tenth_nearest(store: &mut Store, probe: &[f32]) -> Result<Option<String>> {
     let words = "FT.SEARCH|vectors|*=>[KNN 10 @v $p AS d]|NOCONTENT|SORTBY|d|DIALECT|2|PARAMS|2|p";
     let probe = packed(probe);
     let args: Vec<&[u8]> = (words.split('|').map(str::as_bytes))
@@ -145,7 +145,7 @@ fn plain_tenth_nearest(all: &[f32], probe: &[f32]) -> usize {
 }
 
 /// A random vector of length 1.
-fn unit(seed: u64, dimensions: usize) -> Vec<f32> {
+pub(super) fn unit(seed: u64, dimensions: usize) -> Vec<f32> {
     let mut random = Random(Random(seed).below(u64::MAX));
     let numbers: Vec<f32> = (0..dimensions)
         .map(|_| random.below(1 << 20) as f32 - (1 << 19) as f32)
@@ -154,6 +154,6 @@ fn unit(seed: u64, dimensions: usize) -> Vec<f32> {
     numbers.iter().map(|number| number / length).collect()
 }
 
-fn packed(vector: &[f32]) -> Vec<u8> {
+pub(super) fn packed(vector: &[f32]) -> Vec<u8> {
     vector.iter().flat_map(|x| x.to_le_bytes()).collect()
 }
