@@ -38,6 +38,28 @@ pub(crate) const HEAP: Heap = Heap {
     purge,
 };
 
+/// The pages that one second frees can take more than the room that a smaller budget leaves.
+const ROOMY_BUDGET_BYTES: usize = 256 << 20;
+const SHORT_DECAY_MS: isize = 100;
+
+/// Under a small budget, returns free pages sooner. That makes writes of large values slower.
+#[expect(unsafe_code, reason = "jemalloc reads one `isize`")]
+pub(crate) fn adapt_to_budget(bytes: usize) {
+    if bytes >= ROOMY_BUDGET_BYTES {
+        return;
+    }
+    // The first is for an arena that does not exist yet.
+    for name in [
+        c"arenas.dirty_decay_ms",
+        c"arena.0.dirty_decay_ms",
+        c"arena.1.dirty_decay_ms",
+    ] {
+        let (name, mut time) = (name.as_ptr(), SHORT_DECAY_MS);
+        let (new, size) = ((&raw mut time).cast(), size_of::<isize>());
+        unsafe { tikv_jemalloc_sys::mallctl(name, ptr::null_mut(), ptr::null_mut(), new, size) };
+    }
+}
+
 #[expect(unsafe_code, reason = "this control takes no argument")]
 fn purge() {
     // 4096 stands for all arenas.

@@ -42,6 +42,11 @@ pub(crate) fn run(node_config: NodeConfig) -> Result<(), Failed> {
     kvd::archive::check_location(&node_config, !DataDir::exists(&config.directory))
         .map_err(|error| Failed::new(exit::USAGE, error))?;
     kvd::env::raise_descriptor_limit();
+    allocator::adapt_to_budget(
+        config
+            .maxmemory
+            .unwrap_or_else(kvd::config::default_memory_budget),
+    );
     let secrets = ClusterSecrets::load(&node_config)?;
     let io_runtime = tokio::runtime::Builder::new_multi_thread()
         .thread_name("kvd-io")

@@ -18,9 +18,15 @@ const SLICE_TIME: Duration = Duration::from_millis(20);
 const SLICES_PER_IO_THREAD: usize = 2;
 const SLICES_MIN: usize = 4;
 
+/// Scans of the keys get fewer and longer slices. The engine loads each string that a scan passes,
+/// before the pool of memory can count it.
+const SCAN_SLICE_TIME: Duration = Duration::from_millis(200);
+const SCAN_SLICES: usize = 2;
+
 pub(crate) struct WorkerReads {
     running: Arc<Semaphore>,
     slices: Arc<Semaphore>,
+    scan_slices: Arc<Semaphore>,
 }
 
 impl Default for WorkerReads {
@@ -30,6 +36,7 @@ impl Default for WorkerReads {
         WorkerReads {
             running: Arc::new(Semaphore::new(RUNNING_MAX)),
             slices: Arc::new(Semaphore::new(slices)),
+            scan_slices: Arc::new(Semaphore::new(SCAN_SLICES)),
         }
     }
 }
@@ -40,7 +47,11 @@ impl WorkerReads {
     }
 
     pub(crate) async fn slice(&self) -> TimeSlice {
-        TimeSlice(Some(acquire(&self.slices).await))
+        TimeSlice(Some((acquire(&self.slices).await, SLICE_TIME)))
+    }
+
+    pub(crate) async fn scan_slice(&self) -> TimeSlice {
+        TimeSlice(Some((acquire(&self.scan_slices).await, SCAN_SLICE_TIME)))
     }
 }
 
@@ -56,16 +67,16 @@ pub(crate) struct Permit {
     pub(crate) slice: TimeSlice,
 }
 
-/// A query's time slice. Other reads have an empty one.
+/// The time slice of a query or a scan. Other reads have an empty one.
 #[derive(Default)]
-pub(crate) struct TimeSlice(Option<OwnedSemaphorePermit>);
+pub(crate) struct TimeSlice(Option<(OwnedSemaphorePermit, Duration)>);
 
 impl TimeSlice {
-    /// Waits for `job`, and ends the slice with it or after [`SLICE_TIME`].
+    /// Waits for `job`, and ends the slice with it or after its time.
     pub(crate) async fn spend_on<T>(self, job: impl Future<Output = T>) -> T {
         let mut job = pin!(job);
-        if let Some(_slice) = self.0
-            && let Ok(result) = timeout(SLICE_TIME, job.as_mut()).await
+        if let Some((_slice, time)) = self.0
+            && let Ok(result) = timeout(time, job.as_mut()).await
         {
             return result;
         }
