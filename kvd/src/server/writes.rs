@@ -1,6 +1,9 @@
 //! Turns a client's requests into a command batch, and proposes it.
 
+use std::pin::pin;
 use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use derive_new::new;
@@ -8,7 +11,7 @@ use kvd_core::command::{self, Flags};
 use kvd_core::keyspace::Db;
 use kvd_core::level::{DATA_TYPES_LEVEL, DOCUMENTS_LEVEL};
 use kvd_core::resp::Reply;
-use tokio::sync::Semaphore;
+use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::time::timeout;
 
 use super::blocked::BlockedClients;
@@ -23,7 +26,7 @@ use crate::raft::entry::{Group, GroupBuilder, Rule};
 /// A proposal copies its requests. Those of this size wait for room, so that few are in memory twice.
 const LARGE_BYTES: usize = 256 << 10;
 const COPIED_BYTES_MAX: usize = 16 << 20;
-/// A large proposal then goes on regardless. Without a leader, the deadlines of all would add up.
+/// They stop waiting if none succeeds for this long. Without a leader, their deadlines would add up.
 const ROOM_WAIT_MAX: Duration = Duration::from_secs(2);
 
 /// Whether apply may execute only the first requests of a batch; see `apply::entries::deferral`.
@@ -43,6 +46,8 @@ pub(crate) struct Writer {
     blocked: Arc<BlockedClients>,
     #[new(value = "Semaphore::new(COPIED_BYTES_MAX)")]
     room: Semaphore,
+    #[new(default)]
+    large_executed: AtomicU64,
 }
 
 impl Writer {
@@ -119,11 +124,7 @@ impl Writer {
         let bytes: usize = requests.clone().map(Request::bytes).sum();
         let mut room = None;
         if bytes >= LARGE_BYTES {
-            // One huge request leaves room for the others.
-            let wait = self
-                .room
-                .acquire_many(bytes.min(COPIED_BYTES_MAX / 2) as u32);
-            room = Box::pin(timeout(ROOM_WAIT_MAX, wait)).await.ok();
+            room = Box::pin(self.room_for(bytes)).await;
         }
         let (mut group, selects) = encode(requests.clone(), watched);
         group.grant = grant;
@@ -141,7 +142,9 @@ impl Writer {
         }
         let commands = group.len();
         let proposed = self.host.propose(group).await;
-        drop(room);
+        if room.take().is_some() && matches!(proposed, Proposed::Executed { .. }) {
+            self.large_executed.fetch_add(1, Relaxed);
+        }
         session.record_write(proposed.index());
         let (extent, mut replies) = match proposed {
             Proposed::Executed {
@@ -165,6 +168,20 @@ impl Writer {
             Box::pin(self.blocked.yield_to_waiters()).await;
         }
         Ok((extent, replies))
+    }
+
+    async fn room_for(&self, bytes: usize) -> Option<SemaphorePermit<'_>> {
+        // One huge request leaves room for the others.
+        let permits = bytes.min(COPIED_BYTES_MAX / 2) as u32;
+        let mut wait = pin!(self.room.acquire_many(permits));
+        loop {
+            let before = self.large_executed.load(Relaxed);
+            match timeout(ROOM_WAIT_MAX, wait.as_mut()).await {
+                Ok(room) => return room.ok(),
+                Err(_) if self.large_executed.load(Relaxed) == before => return None,
+                Err(_) => {}
+            }
+        }
     }
 
     /// Returns whether a client waits for a key that these requests have written. A follower may

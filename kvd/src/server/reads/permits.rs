@@ -18,15 +18,16 @@ const SLICE_TIME: Duration = Duration::from_millis(20);
 const SLICES_PER_IO_THREAD: usize = 2;
 const SLICES_MIN: usize = 4;
 
-/// Scans of the keys get fewer and longer slices. The engine loads each string that a scan passes,
-/// before the pool of memory can count it.
-const SCAN_SLICE_TIME: Duration = Duration::from_millis(200);
-const SCAN_SLICES: usize = 2;
+/// The engine loads each string that a scan of the keys passes, before the pool of memory can count it.
+/// Whole scans have their own limit, so that short ones do not wait for them.
+const WHOLE_SCANS_MAX: usize = 2;
+const SHORT_SCANS_MAX: usize = 4;
 
 pub(crate) struct WorkerReads {
     running: Arc<Semaphore>,
     slices: Arc<Semaphore>,
-    scan_slices: Arc<Semaphore>,
+    whole_scans: Arc<Semaphore>,
+    short_scans: Arc<Semaphore>,
 }
 
 impl Default for WorkerReads {
@@ -36,7 +37,8 @@ impl Default for WorkerReads {
         WorkerReads {
             running: Arc::new(Semaphore::new(RUNNING_MAX)),
             slices: Arc::new(Semaphore::new(slices)),
-            scan_slices: Arc::new(Semaphore::new(SCAN_SLICES)),
+            whole_scans: Arc::new(Semaphore::new(WHOLE_SCANS_MAX)),
+            short_scans: Arc::new(Semaphore::new(SHORT_SCANS_MAX)),
         }
     }
 }
@@ -46,12 +48,20 @@ impl WorkerReads {
         acquire(&self.running).await
     }
 
-    pub(crate) async fn slice(&self) -> TimeSlice {
-        TimeSlice(Some((acquire(&self.slices).await, SLICE_TIME)))
+    /// `has` says whether the reads include the command with a name.
+    pub(crate) async fn permit_for(&self, has: impl Fn(&str) -> bool) -> OwnedSemaphorePermit {
+        acquire(if has("keys") {
+            &self.whole_scans
+        } else if has("scan") || has("randomkey") {
+            &self.short_scans
+        } else {
+            &self.running
+        })
+        .await
     }
 
-    pub(crate) async fn scan_slice(&self) -> TimeSlice {
-        TimeSlice(Some((acquire(&self.scan_slices).await, SCAN_SLICE_TIME)))
+    pub(crate) async fn slice(&self) -> TimeSlice {
+        TimeSlice(Some(acquire(&self.slices).await))
     }
 }
 
@@ -67,16 +77,16 @@ pub(crate) struct Permit {
     pub(crate) slice: TimeSlice,
 }
 
-/// The time slice of a query or a scan. Other reads have an empty one.
+/// A query's time slice. Other reads have an empty one.
 #[derive(Default)]
-pub(crate) struct TimeSlice(Option<(OwnedSemaphorePermit, Duration)>);
+pub(crate) struct TimeSlice(Option<OwnedSemaphorePermit>);
 
 impl TimeSlice {
-    /// Waits for `job`, and ends the slice with it or after its time.
+    /// Waits for `job`, and ends the slice with it or after [`SLICE_TIME`].
     pub(crate) async fn spend_on<T>(self, job: impl Future<Output = T>) -> T {
         let mut job = pin!(job);
-        if let Some((_slice, time)) = self.0
-            && let Ok(result) = timeout(time, job.as_mut()).await
+        if let Some(_slice) = self.0
+            && let Ok(result) = timeout(SLICE_TIME, job.as_mut()).await
         {
             return result;
         }

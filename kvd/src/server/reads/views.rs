@@ -124,14 +124,12 @@ impl Views {
             let (running, slice) = (self.scripts.reader().await, TimeSlice::default());
             return Permit { running, slice };
         }
-        let scans_keys =
-            |request: &Request| matches!(request.spec.name, "keys" | "scan" | "randomkey");
         let slice = match requests.iter().any(|request| request.spec.is_query()) {
             true => self.worker_reads.slice().await,
-            false if requests.iter().any(scans_keys) => self.worker_reads.scan_slice().await,
             false => TimeSlice::default(),
         };
-        let running = self.worker_reads.permit().await;
+        let has = |name: &str| requests.iter().any(|request| request.spec.name == name);
+        let running = self.worker_reads.permit_for(has).await;
         Permit { running, slice }
     }
 }
