@@ -118,7 +118,7 @@ impl Execution<'_, '_> {
     fn query(&self, spec: &Spec, call: &Call<'_>, protocol: Protocol) -> Result<Reply, Failure> {
         let Data::View { approximates, .. } = self.data else {
             return refusal(
-                "ERR a search query in a script needs EVAL_RO or FCALL_RO, outside a transaction that writes",
+                "ERR This Redis command is not allowed from script; a query needs EVAL_RO or FCALL_RO, outside a transaction that writes",
             );
         };
         let began = Instant::now();
