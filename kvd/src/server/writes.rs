@@ -25,7 +25,7 @@ use crate::raft::entry::{Group, GroupBuilder, Rule};
 
 /// A proposal copies its requests. Those of this size wait for room, so that few are in memory twice.
 const LARGE_BYTES: usize = 256 << 10;
-const COPIED_BYTES_MAX: usize = 16 << 20;
+const COPIED_BYTES_MAX: usize = 6 << 20;
 /// They stop waiting if none succeeds for this long. Without a leader, their deadlines would add up.
 const ROOM_WAIT_MAX: Duration = Duration::from_secs(2);
 

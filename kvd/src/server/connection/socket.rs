@@ -32,6 +32,8 @@ use crate::server::clients::{ClientEntry, Clients};
 const INPUT_STEP: usize = 64 << 10;
 /// A request beyond this size takes the input buffer with it.
 const INPUT_KEPT: usize = 256 << 10;
+/// The allocator gives a larger buffer new pages, which cost nothing until they are used.
+const INPUT_RECYCLED: usize = 8 << 20;
 /// Pending output of this size is written before more replies are encoded.
 const FLUSH_BYTES: usize = 256 << 10;
 /// The most slices in one vectored write.
@@ -85,6 +87,19 @@ enum InputMode {
 enum Transferred {
     Sent,
     Received,
+}
+
+/// A buffer doubles as it grows, except that one of a few MB grows little beyond its request.
+fn make_room(input: &mut BytesMut, needed: usize) {
+    let (len, step) = (input.len(), needed.clamp(INPUT_STEP / 4, INPUT_STEP));
+    if !(INPUT_KEPT..INPUT_RECYCLED).contains(&len) {
+        return input.reserve(step);
+    }
+    if input.capacity() - len < step {
+        let growth = needed.saturating_add(INPUT_STEP / 4).clamp(len / 8, len);
+        let old = std::mem::replace(input, BytesMut::with_capacity(len + growth));
+        input.extend_from_slice(&old);
+    }
 }
 
 impl Socket {
@@ -188,9 +203,9 @@ impl Socket {
         needed: usize,
     ) -> Poll<Result<(), Disconnected>> {
         debug_assert!(self.read_ahead.is_empty(), "input would be reordered");
-        self.input.reserve(needed.clamp(INPUT_STEP / 4, INPUT_STEP));
+        make_room(&mut self.input, needed);
         self.report_buffers();
-        // The buffer doubles as it grows. Later requests wait in the kernel instead of filling it.
+        // Later requests wait in the kernel instead of filling a large buffer.
         let mut room = (&mut self.input).limit(needed.max(INPUT_KEPT));
         let read = ready!(pin!(self.stream.read_buf(&mut room)).poll(cx));
         let Ok(count @ 1..) = read else {
@@ -439,5 +454,23 @@ impl Socket {
             };
         }
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_buffer_grows_with_what_arrives_and_ends_near_its_request() {
+        for size in [600_000, 1_050_000, 4_200_000] {
+            let mut input = BytesMut::new();
+            while let needed @ 1.. = size - input.len() {
+                make_room(&mut input, needed);
+                assert!(input.capacity() <= 2 * (input.len() + INPUT_STEP));
+                input.put_bytes(0, needed.min(10_000));
+            }
+            assert!(input.capacity() <= size + size / 8, "{size}");
+        }
     }
 }
