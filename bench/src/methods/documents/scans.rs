@@ -16,6 +16,9 @@ use crate::systems::Profile;
 
 const QUERIES: u64 = 25;
 
+/// A full cache admits few misses, so it takes this many queries to hold the codes.
+const WARMING_QUERIES: u64 = 60;
+
 /// An aggregation with these steps, on hashes with 50 distinct tags.
 pub(super) fn aggregation(row: &Row, steps: &str, setup: &Setup) -> Result<Outcome> {
     let mut store = Store::start(Profile::Default, setup)?;
@@ -64,6 +67,9 @@ pub(super) fn approximate(row: &Row, is_large: bool, setup: &Setup) -> Result<Ou
         let vector = packed(&unit(number, dimensions));
         resp::put(out, [b"HSET", number.to_string().as_bytes(), b"v", &vector]);
     })?;
+    for query in 0..WARMING_QUERIES {
+        tenth_nearest(&mut store, &unit(count + QUERIES + query, dimensions))?;
+    }
     timed(row, |query| {
         tenth_nearest(&mut store, &unit(count + query, dimensions))
     })

@@ -18,7 +18,7 @@ use super::vector;
 /// The vectors of a block.
 pub(super) const SLOTS: usize = 32;
 
-/// The centre is the mean of this many vectors, and never changes.
+/// The centre is the median of this many vectors, and never changes.
 pub(super) const CENTRE_VECTORS: usize = 256;
 
 /// A shorter vector is measured about as fast as its code, which says too little.
@@ -34,6 +34,10 @@ const ROUNDS: usize = 3;
 
 /// A number of a query has four bits.
 const LEVEL_MAX: u8 = 15;
+
+/// An estimate is lowered by two standard deviations of its error, so it rarely exceeds the distance.
+/// One is about 0.62 times the product of the code's scale and the query's distance from the centre.
+const MARGIN: f64 = 2.0 * 0.62;
 
 pub(super) fn has_codes(field: &VectorField, format: Format) -> bool {
     format == Format::Second && field.algorithm == "HNSW" && field.dimensions >= DIMENSIONS_MIN
@@ -51,8 +55,10 @@ pub(super) struct Block<'b>(pub(super) &'b [u8]);
 pub(super) struct Estimator {
     tables: Vec<Table>,
     step: f32,
-    /// The sum that stands for a product of 0.
+    /// The sum that stands for a product of 0, less the [`MARGIN`].
     middle: f32,
+    /// The factor and the term that turn a distance into the unit of the estimates.
+    unit: [f64; 2],
 }
 
 impl<'f> Coder<'f> {
@@ -144,7 +150,9 @@ impl<'f> Coder<'f> {
     }
 
     pub(super) fn estimator(&self, vector: &[u8]) -> Estimator {
-        let rotated = rotate(self.less_centre(&prepared(self.field, vector)));
+        let numbers = prepared(self.field, vector);
+        let rotated = rotate(self.less_centre(&numbers));
+        let square = product(&rotated, &rotated);
         let half = f64::from(LEVEL_MAX) / 2.0;
         let step = rotated
             .iter()
@@ -171,7 +179,12 @@ impl<'f> Coder<'f> {
         Estimator {
             tables: levels.chunks(8).map(table).collect(),
             step: step as f32,
-            middle: (half * levels.len() as f64) as f32,
+            middle: (half * levels.len() as f64 - MARGIN * square.sqrt() / step) as f32,
+            unit: match self.field.metric {
+                Metric::L2 => [1.0, -square],
+                Metric::Cosine => [2.0, -square],
+                Metric::InnerProduct => [2.0, 2.0 * (product(&numbers, &self.centre) - 1.0)],
+            },
         }
     }
 }
@@ -184,6 +197,11 @@ impl Block<'_> {
 }
 
 impl Estimator {
+    /// A vector with a higher estimate is very probably farther than `distance`.
+    pub(super) fn bound(&self, distance: f64) -> f64 {
+        self.unit[0] * distance + self.unit[1]
+    }
+
     /// For each slot, a number that grows with its estimated distance.
     pub(super) fn estimate(&self, Block(block): Block<'_>) -> [f32; SLOTS] {
         let sums = sums(&self.tables, block[SIGNS_AT..].as_chunks().0);
@@ -235,20 +253,58 @@ fn rotate(mut numbers: Vec<f64>) -> Vec<f64> {
 
 #[cfg(test)]
 mod tests {
+    use rand::rngs::StdRng;
+    use rand::{RngExt as _, SeedableRng as _};
+
     use super::*;
     use crate::search::schema::Element;
+
+    fn field(metric: Metric) -> VectorField {
+        VectorField {
+            element: Element::Float32,
+            dimensions: 100,
+            metric,
+            algorithm: "HNSW",
+            parameters: Vec::new(),
+        }
+    }
+
+    #[test]
+    fn about_one_estimate_in_forty_exceeds_the_bound_of_its_distance() {
+        let mut random = StdRng::seed_from_u64(1);
+        for field in Metric::ALL.map(field) {
+            let mut any =
+                |_| vector::pack(&field, (0..100).map(|_| random.random_range(3.0..5.0))).unwrap();
+            let (probe, vectors) = (any(0), Vec::from_iter((0..2000).map(any)));
+            let coder = Coder::new(
+                &field,
+                &Coder::centre_of(&field, vectors.iter().map(|it| &it[..])),
+            );
+            let (estimator, distance) = (
+                coder.estimator(&probe),
+                vector::Distance::new(&field, &probe),
+            );
+            let mut block = vec![0; coder.block_bytes()];
+            let exceeding = vectors
+                .iter()
+                .filter(|vector| {
+                    coder.set(&mut block, 0, Some(vector));
+                    f64::from(estimator.estimate(Block(&block))[0])
+                        > estimator.bound(distance.to(vector))
+                })
+                .count();
+            assert!(
+                (20..80).contains(&exceeding),
+                "{:?}: {exceeding}",
+                field.metric
+            );
+        }
+    }
 
     #[test]
     fn codes_never_change() {
         let mut blocks = Vec::new();
-        for metric in Metric::ALL {
-            let field = VectorField {
-                element: Element::Float32,
-                dimensions: 100,
-                metric,
-                algorithm: "HNSW",
-                parameters: Vec::new(),
-            };
+        for field in Metric::ALL.map(field) {
             let vectors = [1.0, -0.3, 0.0, f64::NAN].map(|factor| {
                 vector::pack(&field, (0..100).map(|n| factor * f64::from(n * n % 17))).unwrap()
             });

@@ -9,7 +9,7 @@ use super::matcher::{AnyMatcher, Deferred, Found};
 use super::{Budget, Hit, Matches, Searcher};
 use crate::keyspace::collection::Row;
 use crate::search::arguments::parse_count;
-use crate::search::codes::{Block, SLOTS, has_codes};
+use crate::search::codes::{Block, Estimator, SLOTS, has_codes};
 use crate::search::error::SearchError;
 use crate::search::index::{DOCUMENTS, Index, VECTORS, terms};
 use crate::search::query::{Nearest, Probe};
@@ -90,6 +90,14 @@ impl Lowest {
     }
 }
 
+/// Documents with their estimates as scores, each list in the order of their numbers.
+struct Candidates {
+    likely: Vec<Hit>,
+    /// Each is measured only if it could still be among the nearest. Most of them would be read from the disk.
+    others: Vec<Hit>,
+    estimator: Estimator,
+}
+
 /// The numbers of the documents in these slots of a block.
 fn numbers_in(block: u64, mut slots: u32) -> impl Iterator<Item = u64> {
     std::iter::from_fn(move || {
@@ -115,7 +123,19 @@ impl<'s> Searcher<'s> {
         let mut measure =
             |hits: Option<&[Hit]>| self.measure(probe, hits, |hit| best.offer(hit, self.budget));
         match (self.candidates(nearest, field, among.as_deref())?, &among) {
-            (Some(candidates), _) => measure(Some(&candidates))?,
+            (
+                Some(Candidates {
+                    likely,
+                    mut others,
+                    estimator,
+                }),
+                _,
+            ) => {
+                measure(Some(&likely))?;
+                best.trim();
+                others.retain(|hit| hit.score <= estimator.bound(best.bound));
+                self.measure(probe, Some(&others), |hit| best.offer(hit, self.budget))?;
+            }
             (None, None) => measure(None)?,
             (None, Some(among)) => {
                 for blocks in among.chunks(256) {
@@ -158,7 +178,7 @@ impl<'s> Searcher<'s> {
         nearest: &Nearest,
         field: &VectorField,
         among: Option<&[(u64, u32)]>,
-    ) -> Found<Option<Vec<Hit>>> {
+    ) -> Found<Option<Candidates>> {
         let probe = &nearest.probe;
         let coder = (self.budget.approximates && has_codes(field, self.schema.format))
             .then(|| self.index.coder(probe.field, field));
@@ -183,10 +203,10 @@ impl<'s> Searcher<'s> {
             .ef_runtime
             .or_else(|| parse_count(&of_field?.1))
             .unwrap_or(0);
-        let count = RANKED_MIN
-            .max(total.isqrt())
+        let count_min = RANKED_MIN
             .max(asked)
             .max(nearest.count.saturating_mul(RANKED_PER_NEIGHBOUR));
+        let count = count_min.max(total.isqrt());
         if total <= count {
             return Ok(None);
         }
@@ -222,8 +242,18 @@ impl<'s> Searcher<'s> {
             waiting.add(block, row, bytes, &mut estimate)
         })?;
         waiting.drain(&mut estimate)?;
+        let mut likely = best.finish();
+        likely.sort_by(|left, right| left.score.total_cmp(&right.score));
+        let mut others = likely.split_off(count_min.min(likely.len()));
+        for hits in [&mut likely, &mut others] {
+            hits.sort_unstable_by_key(|hit| hit.number);
+        }
         // A vector with huge numbers has no estimate.
-        Ok(Some(best.finish()).filter(|hits| hits.len() >= nearest.count))
+        Ok((likely.len() >= nearest.count).then_some(Candidates {
+            likely,
+            others,
+            estimator,
+        }))
     }
 
     pub(super) fn within(&'s self, probe: &'s Probe, radius: f64) -> AnyMatcher<'s> {
