@@ -1,5 +1,6 @@
 //! FT.SEARCH: orders the matches of a query, and loads one page of them.
 
+use std::cell::Cell;
 use std::cmp::Ordering;
 
 use bytes::Bytes;
@@ -83,6 +84,8 @@ fn best(
         Some(SortValue::Text(text)) => text.len(),
         _ => 0,
     };
+    // No match with a lower score is among them, unless the request sorts.
+    let least_score = Cell::new(f64::NEG_INFINITY);
     let mut offer = |ranked: Ranked| {
         if is_cut && order(&ranked, &best[count - 1]).is_gt() {
             return Ok(());
@@ -92,6 +95,9 @@ fn best(
         if best.len() >= 2 * count.max(64) {
             best.select_nth_unstable_by(count - 1, order);
             is_cut = true;
+            if request.sort.is_none() {
+                least_score.set(best[count - 1].hit.score);
+            }
             best.truncate(count);
             text_bytes = best.iter().map(bytes_of).sum();
         }
@@ -127,6 +133,9 @@ fn best(
             continue;
         }
         for hit in hits {
+            if hit.score < least_score.get() {
+                continue;
+            }
             let distance = name.and_then(|name| searcher.distance(name, hit.number));
             offer(Ranked {
                 hit,

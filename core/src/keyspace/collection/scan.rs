@@ -13,6 +13,9 @@ use crate::keyspace::Failure;
 use crate::storage::{Fetched, Read as _, SharedValue};
 use crate::work::Work;
 
+/// About as many loads as a processor keeps in flight.
+const PREFETCHED_LEAVES: usize = 16;
+
 /// A scan of a tree. [`Self::next_row`] lends each entry, and the iterator copies it.
 pub(crate) struct Entries<'c> {
     pager: &'c Pager<'c>,
@@ -28,6 +31,8 @@ pub(crate) struct Entries<'c> {
     left_in_leaf: u64,
     /// The caller reads the long values of most entries.
     prefetches: bool,
+    /// The leaves to pass before the next ones are prefetched. A short scan prefetches none.
+    until_prefetch: usize,
     /// Only on a slow engine.
     ahead: Option<Box<Ahead>>,
 }
@@ -79,6 +84,7 @@ impl Collection<'_> {
             leaf: Cursor::default(),
             left_in_leaf: 0,
             prefetches: false,
+            until_prefetch: 1,
             ahead: None,
         }
     }
@@ -126,12 +132,38 @@ impl<'c> Entries<'c> {
         while self.path.pop_if(|inner| inner.is_done(reverse)).is_some() {}
         if self.pager.source.can_read_ahead() {
             self.read_leaves_ahead()?;
+        } else if self.until_prefetch > 0 {
+            self.until_prefetch -= 1;
+        } else if !reverse {
+            self.prefetch_leaves()?;
         }
         let parent = self.path.last_mut().ok_or_else(damaged)?;
         let child = parent.advance(reverse)?.child()?;
         let page = self.pager.child(&parent.page, child.page)?;
         let last = child.entries.saturating_sub(1);
         self.descend(page, child.entries, if reverse { last } else { 0 })
+    }
+
+    /// Looks up the next leaves together, so that their cache misses overlap.
+    fn prefetch_leaves(&mut self) -> Result<(), Failure> {
+        let parent = self.path.last().ok_or_else(damaged)?;
+        let (mut numbers, mut count, mut entries, mut at) =
+            ([0; PREFETCHED_LEAVES], 0, 0, parent.next);
+        while parent.page[0] == 1
+            && count < numbers.len()
+            && entries < self.left
+            && at < parent.page.len()
+        {
+            let cell = Cell::at(&parent.page, at)?;
+            let child = cell.child()?;
+            numbers[count] = child.page;
+            (count, entries, at) = (count + 1, entries + child.entries, cell.end);
+        }
+        if count > 1 {
+            self.pager.prefetch(numbers.into_iter().take(count));
+            self.until_prefetch = count - 1;
+        }
+        Ok(())
     }
 
     #[cold]

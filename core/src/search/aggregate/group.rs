@@ -1,10 +1,10 @@
 //! GROUPBY.
 
-use std::collections::BTreeMap;
-use std::collections::btree_map::Entry;
+use hashbrown::HashTable;
+use hashbrown::hash_table::Entry;
 
 use super::reducer::Reducer;
-use super::value::{Budget, Row, VALUE_BYTES, Value, bytes_of};
+use super::value::{Budget, Row, VALUE_BYTES, Value, bytes_of, hash_of};
 use crate::resp::Reply;
 use crate::search::arguments::at_most;
 
@@ -19,17 +19,22 @@ pub(super) struct Grouping {
     pub(super) width: usize,
 }
 
-/// The groups so far, in the order of their keys.
+struct Group {
+    key: Vec<Value>,
+    reducers: Vec<Reducer>,
+}
+
+/// The groups so far.
 pub(super) struct Groups<'a> {
     grouping: &'a Grouping,
-    groups: BTreeMap<Vec<Value>, Vec<Reducer>>,
+    groups: HashTable<Group>,
 }
 
 impl<'a> Groups<'a> {
     pub(super) fn new(grouping: &'a Grouping) -> Self {
         Self {
             grouping,
-            groups: BTreeMap::new(),
+            groups: HashTable::new(),
         }
     }
 
@@ -38,7 +43,9 @@ impl<'a> Groups<'a> {
         let columns = &self.grouping.columns;
         // A key of one value is found without a copy.
         if let [column] = columns[..]
-            && let Some(reducers) = self.groups.get_mut(&row.values[column..=column])
+            && let key = &row.values[column..=column]
+            && let Some(Group { reducers, .. }) =
+                self.groups.find_mut(hash_of(key), |group| group.key == key)
         {
             return reducers
                 .iter_mut()
@@ -55,11 +62,18 @@ impl<'a> Groups<'a> {
                 combination /= items.len().max(1);
                 items.get(at).cloned().unwrap_or(Value::Null)
             };
-            let reducers = match self.groups.entry(choices().map(choose).collect()) {
+            let key: Vec<Value> = choices().map(choose).collect();
+            let entry = self.groups.entry(
+                hash_of(&key),
+                |group| group.key == key,
+                |group| hash_of(&group.key),
+            );
+            let Group { reducers, .. } = match entry {
                 Entry::Occupied(group) => group.into_mut(),
                 Entry::Vacant(group) => {
-                    budget.take(group_bytes(group.key(), &self.grouping.reducers))?;
-                    group.insert(self.grouping.reducers.clone())
+                    budget.take(group_bytes(&key, &self.grouping.reducers))?;
+                    let reducers = self.grouping.reducers.clone();
+                    group.insert(Group { key, reducers }).into_mut()
                 }
             };
             for reducer in reducers {
@@ -69,16 +83,23 @@ impl<'a> Groups<'a> {
         Ok(())
     }
 
-    /// Removes the first group.
-    pub(super) fn pop(&mut self, budget: &mut Budget) -> Option<Row> {
-        let (mut values, reducers) = self.groups.pop_first()?;
-        budget.release(group_bytes(&values, &reducers));
-        values.extend(reducers.into_iter().map(|reducer| reducer.finish(budget)));
-        values.resize(self.grouping.width, Value::Missing);
-        Some(Row {
-            values,
-            document: Vec::new(),
-        })
+    /// Gives the next group's row with each call, in the order of their keys.
+    pub(super) fn finish(self) -> impl FnMut(&mut Budget) -> Option<Row> {
+        let (mut groups, width) = (Vec::from_iter(self.groups), self.grouping.width);
+        groups.sort_unstable_by(|left, right| right.key.cmp(&left.key));
+        move |budget| {
+            let Group {
+                key: mut values,
+                reducers,
+            } = groups.pop()?;
+            budget.release(group_bytes(&values, &reducers));
+            values.extend(reducers.into_iter().map(|reducer| reducer.finish(budget)));
+            values.resize(width, Value::Missing);
+            Some(Row {
+                values,
+                document: Vec::new(),
+            })
+        }
     }
 }
 

@@ -91,8 +91,9 @@ impl<'a> Pipeline<'a> {
     ) -> Result<u64, Reply> {
         for at in 0..self.stages.len() {
             match std::mem::replace(&mut self.stages[at], Stage::Finished) {
-                Stage::Group(mut groups) => {
-                    while let Some(row) = groups.pop(&mut self.budget) {
+                Stage::Group(groups) => {
+                    let mut next = groups.finish();
+                    while let Some(row) = next(&mut self.budget) {
                         on_row()?;
                         self.feed(at + 1, row)?;
                     }

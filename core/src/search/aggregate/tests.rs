@@ -94,6 +94,11 @@ fn run(line: &str) -> Result<String, Reply> {
 
 const PIPELINES: &[(&str, &str)] = &[
     ("* LIMIT 0 0", "4: "),
+    // 0 and -0 are one key.
+    (
+        "* FILTER exists(@n) APPLY (@n-5)*0 AS z GROUPBY 1 @z REDUCE COUNT 0 AS c",
+        "1: z=0 c=3",
+    ),
     (
         "* LOAD 4 @__key extra AS e LIMIT 0 2",
         "4: __key=k0 e=e; __key=k1",

@@ -4,6 +4,7 @@ use std::cmp::Ordering;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::allowance;
 use crate::resp::number::parse_double;
@@ -92,16 +93,18 @@ impl Value {
 
     /// Orders two values that round to the same double, such as ids of 64 bits.
     pub(super) fn order_of_digits(&self, other: &Value, rounded: f64) -> Ordering {
-        if rounded.abs() < number::EXACT_MAX {
-            return Ordering::Equal;
-        }
-        let [left, right] = [self, other].map(|value| match value {
+        self.digits(rounded).cmp(&other.digits(rounded))
+    }
+
+    /// The integer that a large double stands for; 0 if the double is exact.
+    fn digits(&self, rounded: f64) -> i128 {
+        match self {
+            _ if rounded.abs() < number::EXACT_MAX => 0,
             Value::Text(text) | Value::Number(_, Some(text)) => String::from_utf8_lossy(text)
                 .parse()
                 .unwrap_or(rounded as i128),
             _ => rounded as i128,
-        });
-        left.cmp(&right)
+        }
     }
 
     fn rank(&self) -> u8 {
@@ -154,6 +157,19 @@ impl PartialEq for Value {
 }
 
 impl Eq for Value {}
+
+/// Equal values have equal hashes.
+pub(super) fn hash_of(values: &[Value]) -> u64 {
+    values.iter().fold(0, |seed, value| match value {
+        Value::Text(text) => xxh3_64_with_seed(text, seed),
+        // Adding zero removes the sign of -0.
+        Value::Number(number, _) if !number.is_nan() => xxh3_64_with_seed(
+            &value.digits(*number).to_le_bytes(),
+            seed ^ (number + 0.0).to_bits(),
+        ),
+        _ => xxh3_64_with_seed(&[], seed),
+    })
+}
 
 pub(super) fn bytes_of(values: &[Value]) -> usize {
     values.iter().map(Value::bytes).sum()

@@ -1,10 +1,11 @@
 //! The matches of a whole query, in blocks with their scores.
 
 use super::matcher::{AllBut, AnyMatcher, Found, Intersection, Listed, Union, Weighted};
-use super::scoring::Size;
 use super::{Hit, Need, ROWS_PER_DOCUMENT, Searcher};
-use crate::search::index::END;
+use crate::search::index::{END, Index};
 use crate::search::query::{Node, Query};
+use crate::search::request::Scorer;
+use crate::search::schema::Format;
 
 /// Blocks double between these sizes, since a caller may need only the first matches.
 const BLOCK_MIN: usize = 16;
@@ -58,6 +59,34 @@ impl<'s> Searcher<'s> {
         })
     }
 
+    /// What `scorer` takes as the size of each document.
+    fn sizes(&self, hits: &[Hit], scorer: Scorer) -> Found<Vec<f64>> {
+        let mut sizes = Vec::with_capacity(hits.len());
+        if scorer == Scorer::TfIdf || self.schema.format == Format::First {
+            self.summaries(hits, Need::Summary, |_, summary| {
+                sizes.push(match scorer {
+                    Scorer::TfIdf => summary.top_frequency as f64,
+                    _ => summary.length as f64,
+                });
+                Ok(())
+            })?;
+            return Ok(sizes);
+        }
+        let runs = Vec::from_iter(
+            hits.chunk_by(|left, right| Index::share_lengths(left.number, right.number)),
+        );
+        let (index, mut length_of) = (self.definition.number, self.index.lengths());
+        for run in self.view.reading_ahead(&runs, move |view, run| {
+            Index::open(view, index)?.lengths()(run[0].number)
+        }) {
+            self.spend_on_document()?;
+            for hit in *run {
+                sizes.push(length_of(hit.number)? as f64);
+            }
+        }
+        Ok(sizes)
+    }
+
     fn documents_at(&self, keys: &[bytes::Bytes]) -> Found<Vec<u64>> {
         let mut numbers = Vec::new();
         for key in keys {
@@ -95,7 +124,7 @@ impl<'s> Searcher<'s> {
 }
 
 impl Matches<'_> {
-    #[inline]
+    #[inline(always)]
     pub(super) fn next_number(&mut self) -> Found<Option<u64>> {
         let Searcher { expired, view, .. } = self.searcher;
         while self.next != END {
@@ -128,17 +157,9 @@ impl Matches<'_> {
             }
         }
         if let Some(scoring) = scoring {
-            let mut sizes = Vec::with_capacity(hits.len());
-            if !parts.is_empty() {
-                self.searcher
-                    .summaries(&hits, Need::Summary, |_, summary| {
-                        sizes.push(Size {
-                            length: summary.length as f64,
-                            top_frequency: summary.top_frequency as f64,
-                        });
-                        Ok(())
-                    })?;
-            }
+            let sizes = self
+                .searcher
+                .sizes(if parts.is_empty() { &[] } else { &hits }, scoring.scorer)?;
             for (at, hit) in hits.iter_mut().enumerate() {
                 let own = parts[ends[at]..ends[at + 1]].iter();
                 let sum = own.fold(0.0, |sum, part| {

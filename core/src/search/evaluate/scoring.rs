@@ -14,13 +14,6 @@ pub(super) struct Part {
     pub(super) frequency: f64,
 }
 
-/// What a score needs to know of a document.
-#[derive(Debug, Clone, Copy)]
-pub(super) struct Size {
-    pub(super) length: f64,
-    pub(super) top_frequency: f64,
-}
-
 /// A scorer with the figures of an index.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Scoring {
@@ -45,18 +38,17 @@ impl Scoring {
         }
     }
 
-    /// `frequency` is the word's count, weighted by its fields.
-    pub(super) fn score(&self, rarity: f64, frequency: f64, size: Size) -> f64 {
+    /// `frequency` is the word's count, weighted by its fields. `size` is the document's length, or under
+    /// TFIDF its top frequency.
+    #[inline]
+    pub(super) fn score(&self, rarity: f64, frequency: f64, size: f64) -> f64 {
         let saturated = |penalty: f64| frequency / (frequency + K1 * penalty);
         rarity
             * match self.scorer {
-                Scorer::Bm25Std => {
-                    (K1 + 1.0) * saturated(0.25 + 0.75 * size.length / self.mean_length)
-                }
+                Scorer::Bm25Std => (K1 + 1.0) * saturated(0.25 + 0.75 * size / self.mean_length),
                 // Redis's older formula ignores the document's own length.
                 Scorer::Bm25 => saturated(0.5 + 0.5 * self.mean_length),
-                Scorer::TfIdf => frequency / size.top_frequency.max(1.0),
-                Scorer::TfIdfDocNorm => frequency / size.length.max(1.0),
+                Scorer::TfIdf | Scorer::TfIdfDocNorm => frequency / size.max(1.0),
                 Scorer::DisMax => frequency,
                 Scorer::DocScore => 0.0,
             }

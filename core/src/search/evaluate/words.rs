@@ -44,7 +44,7 @@ struct Form {
 }
 
 impl Form {
-    #[inline]
+    #[inline(always)]
     fn frequency(&self, number: u64, format: Format) -> Option<f64> {
         Some(
             occurrences::count(self.rows.value_of(number)?, format) as f64
@@ -272,8 +272,11 @@ impl<'s> Searcher<'s> {
     fn add_alternative(&self, out: &mut Vec<Part>, start: usize, part: Part) {
         let middle = out.len();
         out.push(part);
-        self.scoring
-            .inspect(|scoring| scoring.unite(out, start, middle));
+        if middle > start
+            && let Some(scoring) = &self.scoring
+        {
+            scoring.unite(out, start, middle);
+        }
     }
 
     /// Visits each term of `field` that `pattern` stands for, with the ranks of its postings.

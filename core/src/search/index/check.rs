@@ -9,7 +9,7 @@ use crate::search::arguments::shown;
 use crate::search::content::Content;
 use crate::search::document::{Document, Effort};
 use crate::search::error::SearchError;
-use crate::search::schema::{FieldKind, Schema};
+use crate::search::schema::{FieldKind, Format, Schema};
 
 /// Records read per scan. A scan callback cannot read their contents itself.
 const RECORDS_PER_SCAN: usize = 1024;
@@ -21,6 +21,7 @@ struct Totals {
     postings: u64,
     vectors: u64,
     length: u64,
+    lengths: u64,
 }
 
 impl Index<'_> {
@@ -73,6 +74,7 @@ impl Index<'_> {
             ("distinct words", self.len(WORDS), words),
             ("vectors", self.len(VECTORS), totals.vectors),
             ("words", self.counters.total_length, totals.length),
+            ("lengths", self.count_lengths()?, totals.lengths),
         ] {
             if stored != expected {
                 return refusal(format!(
@@ -97,6 +99,12 @@ impl Index<'_> {
         totals.postings += document.terms.len() as u64;
         totals.vectors += document.vectors.len() as u64;
         totals.length += document.length;
+        if schema.format == Format::Second {
+            totals.lengths += u64::from(document.length > 0);
+            if self.lengths()(number)? != document.length {
+                return Ok(false);
+            }
+        }
         let mut expected: Vec<(Tree, Vec<u8>, Vec<u8>)> = vec![
             (
                 IDS,

@@ -1,4 +1,4 @@
-//! A stored index: six counted B+trees in one collection.
+//! A stored index: seven counted B+trees in one collection.
 //!
 //! | tree | key | value |
 //! | --- | --- | --- |
@@ -8,11 +8,13 @@
 //! | words | field, stem, word | |
 //! | vectors | field, number, position u16 | the vector, padded |
 //! | codes | field; or field, number / 32, position u16 | the centre; or a block of `search::codes`, padded |
+//! | lengths | number / 128 | see [`lengths`]; only in the second format |
 //!
 //! A document keeps its number until it leaves the index, so an update writes only what has changed.
 
 mod check;
 mod codes;
+mod lengths;
 pub(super) mod occurrences;
 mod read;
 mod rows;
@@ -38,6 +40,7 @@ pub(super) const POSTINGS: Tree = Tree(2);
 pub(super) const WORDS: Tree = Tree(3);
 pub(super) const VECTORS: Tree = Tree(4);
 const CODES: Tree = Tree(5);
+const LENGTHS: Tree = Tree(6);
 
 /// An open index. After a failure it must be dropped.
 pub(super) struct Index<'a> {

@@ -34,7 +34,10 @@ impl Occurrences {
 pub(in crate::search) fn count(value: &[u8], format: Format) -> u64 {
     match format {
         Format::First => varint(value, &mut 0).unwrap_or(1),
-        Format::Second => value.iter().filter(|byte| **byte < 0x80).count().max(1) as u64,
+        Format::Second if value.len() <= 1 => 1,
+        // Only a value with a long distance has fewer varints than bytes.
+        Format::Second if value.is_ascii() => value.len() as u64,
+        Format::Second => value.iter().filter(|byte| **byte < 0x80).count() as u64,
     }
 }
 

@@ -29,9 +29,14 @@ impl Index<'_> {
 
     /// The key of a document, which must exist.
     pub(in crate::search) fn key_of(&self, number: u64) -> Result<Bytes, Failure> {
+        Ok(Bytes::copy_from_slice(
+            Summary::decode(&self.summary_of(number)?)?.key,
+        ))
+    }
+
+    pub(super) fn summary_of(&self, number: u64) -> Result<Bytes, Failure> {
         let summary = self.trees.get(DOCUMENTS, &terms::number_bytes(number))?;
-        let summary = summary.ok_or_else(damaged)?;
-        Ok(Bytes::copy_from_slice(Summary::decode(&summary)?.key))
+        summary.ok_or_else(damaged)
     }
 
     pub(in crate::search) fn first_vector(

@@ -46,7 +46,7 @@ impl Rows {
     }
 
     /// Moves to the first number from `target` on, and returns it. It never moves back.
-    #[inline]
+    #[inline(always)]
     pub(in crate::search) fn seek(
         &mut self,
         index: &Index<'_>,
@@ -77,6 +77,7 @@ impl Rows {
         Some(&self.values.as_deref().unwrap_or_default()[start..end])
     }
 
+    #[inline(never)]
     fn read_block(&mut self, index: &Index<'_>, target: u64) -> Result<(), Failure> {
         let [first, last] =
             [self.block.first(), self.block.last()].map(|row| row.map_or(0, |row| row.0));
@@ -99,7 +100,11 @@ impl Rows {
             && let Some(row) = rows.next_row()?
         {
             if let Some(values) = &mut self.values {
-                values.extend_from_slice(&row.value()?);
+                match &*row.value()? {
+                    // Most words occur once, and a call to copy one byte costs more than the rest of the row.
+                    [position] => values.push(*position),
+                    value => values.extend_from_slice(value),
+                }
                 end = values.len();
             }
             self.block

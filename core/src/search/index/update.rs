@@ -9,7 +9,7 @@ use crate::keyspace::Failure;
 use crate::keyspace::collection::padded;
 use crate::search::codes::has_codes;
 use crate::search::document::{Document, Unfit};
-use crate::search::schema::{FieldKind, Schema};
+use crate::search::schema::{FieldKind, Format, Schema};
 
 /// FT.INFO shows this much of the key of a document that was left out.
 const FAILED_KEY_BYTES_MAX: usize = 128;
@@ -40,7 +40,6 @@ impl Index<'_> {
 
         let id = terms::number_bytes(number);
         let old_summary = if let Some(document) = document {
-            self.counters.total_length += document.length;
             if changed > 0 || old.is_none() {
                 self.trees
                     .put(IDS, key, &Listing::encode(number, new_terms, schema.format))?;
@@ -51,8 +50,12 @@ impl Index<'_> {
             self.trees.remove(IDS, key)?;
             self.trees.remove(DOCUMENTS, &id)?
         };
-        if let Some(summary) = old_summary {
-            self.counters.total_length -= Summary::decode(&summary)?.length;
+        let old_length =
+            old_summary.map_or(Ok(0), |bytes| Summary::decode(&bytes).map(|old| old.length))?;
+        let length = document.map_or(0, |document| document.length);
+        self.counters.total_length = self.counters.total_length + length - old_length;
+        if schema.format == Format::Second && length != old_length {
+            self.set_length(number, length)?;
         }
         Ok(changed + coded)
     }

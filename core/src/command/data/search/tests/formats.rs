@@ -95,3 +95,35 @@ fn paths_and_restore_change_only_with_the_level() {
         assert_eq!(client.run("JSON.GET k") == Reply::bulk("[1]"), is_new);
     }
 }
+
+#[test]
+fn scores_follow_lengths_of_any_size_through_changes() {
+    let mut client = TestClient::at_level(SEARCH_LEVEL);
+    client.ok("FT.CREATE i SCHEMA x TEXT");
+    client.settle();
+    for number in 0..300 {
+        client.ok(&format!("HSET d:{number} x other"));
+    }
+    for (number, length) in [
+        (0, 70_000),
+        (126, 65_535),
+        (127, 65_534),
+        (298, 9),
+        (299, 20),
+        (299, 2),
+    ] {
+        client.ok(&format!(
+            "HSET d:{number} x word{}",
+            ",w".repeat(length - 1)
+        ));
+    }
+    for number in 128..290 {
+        client.ok(&format!("DEL d:{number}"));
+    }
+    client.ok("DEBUG CHECK-INDEX i");
+    let keys = [299, 298, 127, 126, 0].map(|number| Reply::bulk(format!("d:{number}")));
+    assert_eq!(
+        client.run("FT.SEARCH i word NOCONTENT"),
+        Reply::Array([&[Reply::Int(5)], &keys[..]].concat())
+    );
+}
