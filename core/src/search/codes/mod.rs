@@ -18,6 +18,11 @@ use super::vector;
 /// The vectors of a block.
 pub(super) const SLOTS: usize = 32;
 
+/// Consecutive blocks share a row of an index, since finding a row takes longer than scanning a block.
+/// Each write copies a whole row.
+const ROW_BYTES: usize = 8000;
+const BLOCKS_PER_ROW_MAX: usize = 4;
+
 /// The centre is the median of this many vectors, and never changes.
 pub(super) const CENTRE_VECTORS: usize = 256;
 
@@ -35,8 +40,8 @@ const ROUNDS: usize = 3;
 /// A number of a query has four bits.
 const LEVEL_MAX: u8 = 15;
 
-/// An estimate is lowered by two standard deviations of its error, so it rarely exceeds the distance.
-/// One is about 0.62 times the product of the code's scale and the query's distance from the centre.
+/// Two standard deviations of an estimate's error. One is about
+/// 0.62 times the product of the code's scale and the query's distance from the centre.
 const MARGIN: f64 = 2.0 * 0.62;
 
 pub(super) fn has_codes(field: &VectorField, format: Format) -> bool {
@@ -55,8 +60,9 @@ pub(super) struct Block<'b>(pub(super) &'b [u8]);
 pub(super) struct Estimator {
     tables: Vec<Table>,
     step: f32,
-    /// The sum that stands for a product of 0, less the [`MARGIN`].
+    /// The sum that stands for a product of 0.
     middle: f32,
+    margin_per_scale: f32,
     /// The factor and the term that turn a distance into the unit of the estimates.
     unit: [f64; 2],
 }
@@ -96,6 +102,14 @@ impl<'f> Coder<'f> {
 
     pub(super) fn block_bytes(&self) -> usize {
         SIGNS_AT + self.field.dimensions.next_multiple_of(MIXED) / 8 * SLOTS
+    }
+
+    pub(super) fn blocks_per_row(&self) -> u64 {
+        (ROW_BYTES / self.block_bytes()).clamp(1, BLOCKS_PER_ROW_MAX) as u64
+    }
+
+    pub(super) fn row_bytes(&self) -> usize {
+        self.blocks_per_row() as usize * self.block_bytes()
     }
 
     /// Puts the code of `vector` into a slot, or empties the slot.
@@ -179,7 +193,8 @@ impl<'f> Coder<'f> {
         Estimator {
             tables: levels.chunks(8).map(table).collect(),
             step: step as f32,
-            middle: (half * levels.len() as f64 - MARGIN * square.sqrt() / step) as f32,
+            middle: (half * levels.len() as f64) as f32,
+            margin_per_scale: (-MARGIN * square.sqrt()) as f32,
             unit: match self.field.metric {
                 Metric::L2 => [1.0, -square],
                 Metric::Cosine => [2.0, -square],
@@ -197,7 +212,12 @@ impl Block<'_> {
 }
 
 impl Estimator {
-    /// A vector with a higher estimate is very probably farther than `distance`.
+    /// A slot's estimate is rarely too high by more than this.
+    pub(super) fn margin(&self, Block(block): Block<'_>, slot: usize) -> f32 {
+        f32::from_le_bytes(block[SCALES_AT..].as_chunks().0[slot]) * self.margin_per_scale
+    }
+
+    /// A vector whose estimate less its margin is higher is very probably farther than `distance`.
     pub(super) fn bound(&self, distance: f64) -> f64 {
         self.unit[0] * distance + self.unit[1]
     }
@@ -289,8 +309,9 @@ mod tests {
                 .iter()
                 .filter(|vector| {
                     coder.set(&mut block, 0, Some(vector));
-                    f64::from(estimator.estimate(Block(&block))[0])
-                        > estimator.bound(distance.to(vector))
+                    f64::from(
+                        estimator.estimate(Block(&block))[0] - estimator.margin(Block(&block), 0),
+                    ) > estimator.bound(distance.to(vector))
                 })
                 .count();
             assert!(

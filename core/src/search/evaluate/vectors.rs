@@ -37,14 +37,14 @@ const SLOW_SCAN: Duration = Duration::from_millis(50);
 static ADVICE: Once = Once::new();
 
 /// Keeps the hits with the lowest scores. Ties go to the older document.
-struct Lowest {
+struct Lowest<T> {
     count: usize,
-    hits: Vec<Hit>,
+    hits: Vec<(Hit, T)>,
     /// No higher score is among them.
     bound: f64,
 }
 
-impl Lowest {
+impl<T> Lowest<T> {
     fn new(count: usize, bound: f64) -> Self {
         Lowest {
             count,
@@ -53,48 +53,53 @@ impl Lowest {
         }
     }
 
-    fn offer(&mut self, hit: Hit, budget: &Budget<'_>) -> Found<()> {
+    fn offer(&mut self, hit: Hit, detail: T, budget: &Budget<'_>) -> Found<()> {
         if self.hits.len() / 2 > self.count {
             self.trim();
         }
         if hit.score <= self.bound {
-            budget.push(&mut self.hits, hit)?;
+            budget.push(&mut self.hits, (hit, detail))?;
         }
         Ok(())
     }
 
     fn trim(&mut self) {
         // A document with several vectors takes one place.
-        self.hits.sort_unstable_by(|left, right| {
+        self.hits.sort_unstable_by(|(left, _), (right, _)| {
             left.number
                 .cmp(&right.number)
                 .then(left.score.total_cmp(&right.score))
         });
-        self.hits.dedup_by_key(|hit| hit.number);
+        self.hits.dedup_by_key(|(hit, _)| hit.number);
         if self.hits.len() > self.count {
-            let order = |left: &Hit, right: &Hit| {
+            let order = |(left, _): &(Hit, T), (right, _): &(Hit, T)| {
                 left.score
                     .total_cmp(&right.score)
                     .then(left.number.cmp(&right.number))
             };
-            self.bound = self.hits.select_nth_unstable_by(self.count, order).1.score;
+            let (_, (next, _), _) = self.hits.select_nth_unstable_by(self.count, order);
+            self.bound = next.score;
             self.hits.truncate(self.count);
         }
     }
 
-    /// In the order of their numbers.
-    fn finish(mut self) -> Vec<Hit> {
+    fn finish(mut self) -> Vec<(Hit, T)> {
         self.trim();
-        self.hits.sort_unstable_by_key(|hit| hit.number);
         self.hits
     }
 }
 
-/// Documents with their estimates as scores, each list in the order of their numbers.
+fn by_number<T>(hits: Vec<(Hit, T)>) -> Vec<Hit> {
+    let mut hits = Vec::from_iter(hits.into_iter().map(|(hit, _)| hit));
+    hits.sort_unstable_by_key(|hit| hit.number);
+    hits
+}
+
+/// Documents with their estimates as scores, and the margins of those.
 struct Candidates {
-    likely: Vec<Hit>,
+    likely: Vec<(Hit, f32)>,
     /// Each is measured only if it could still be among the nearest. Most of them would be read from the disk.
-    others: Vec<Hit>,
+    others: Vec<(Hit, f32)>,
     estimator: Estimator,
 }
 
@@ -120,8 +125,9 @@ impl<'s> Searcher<'s> {
         };
         let among = filter.map(|filter| self.slots_of(filter)).transpose()?;
         let mut best = Lowest::new(nearest.count, f64::INFINITY);
-        let mut measure =
-            |hits: Option<&[Hit]>| self.measure(probe, hits, |hit| best.offer(hit, self.budget));
+        let mut measure = |hits: Option<&[Hit]>| {
+            self.measure(probe, hits, |hit| best.offer(hit, (), self.budget))
+        };
         match (self.candidates(nearest, field, among.as_deref())?, &among) {
             (
                 Some(Candidates {
@@ -131,10 +137,14 @@ impl<'s> Searcher<'s> {
                 }),
                 _,
             ) => {
-                measure(Some(&likely))?;
+                measure(Some(&by_number(likely)))?;
                 best.trim();
-                others.retain(|hit| hit.score <= estimator.bound(best.bound));
-                self.measure(probe, Some(&others), |hit| best.offer(hit, self.budget))?;
+                others.retain(|(hit, margin)| {
+                    hit.score - f64::from(*margin) <= estimator.bound(best.bound)
+                });
+                self.measure(probe, Some(&by_number(others)), |hit| {
+                    best.offer(hit, (), self.budget)
+                })?;
             }
             (None, None) => measure(None)?,
             (None, Some(among)) => {
@@ -156,7 +166,7 @@ impl<'s> Searcher<'s> {
                 )
             });
         }
-        self.name_distances(probe, &best.finish())
+        self.name_distances(probe, &by_number(best.finish()))
     }
 
     /// The matches as blocks of codes, each with a bit for every match.
@@ -215,15 +225,12 @@ impl<'s> Searcher<'s> {
             Lowest::new(count, f32::MAX.into()),
             among.unwrap_or_default(),
         );
-        let mut estimate = |block: u64, codes: &[u8]| {
-            while rest.first().is_some_and(|next| next.0 < block) {
-                rest = &rest[1..];
-            }
+        let mut estimate = |block: u64, codes: &[u8], wanted: u32| {
             let (estimates, bound) = (estimator.estimate(Block(codes)), best.bound as f32);
             let near = estimates
                 .iter()
                 .rfold(0, |near, it| near << 1 | u32::from(*it <= bound));
-            let slots = near & Block(codes).used() & rest.first().map_or(u32::MAX, |next| next.1);
+            let slots = near & Block(codes).used() & wanted;
             for number in
                 numbers_in(block, slots).filter(|number| self.is_live(*number, probe.field))
             {
@@ -232,22 +239,38 @@ impl<'s> Searcher<'s> {
                         number,
                         score: estimates[number as usize % SLOTS].into(),
                     },
+                    estimator.margin(Block(codes), number as usize % SLOTS),
                     self.budget,
                 )?;
             }
             self.budget.spend(bytes / BYTES_PER_ROW)
         };
+        let per_row = coder.blocks_per_row();
+        let mut estimate_row = |row: u64, codes: &[u8]| {
+            while rest.first().is_some_and(|next| next.0 < row * per_row) {
+                rest = &rest[1..];
+            }
+            let mut matches = rest.iter().peekable();
+            for (block, codes) in (row * per_row..).zip(codes.chunks(bytes)) {
+                if among.is_none() {
+                    estimate(block, codes, u32::MAX)?;
+                } else if let Some((_, slots)) = matches.next_if(|next| next.0 == block) {
+                    estimate(block, codes, *slots)?;
+                }
+            }
+            Ok(())
+        };
+        let mut rows = among.map(|among| Vec::from_iter(among.iter().map(|it| it.0 / per_row)));
+        rows.iter_mut().for_each(Vec::dedup);
         let mut waiting = Waiting::default();
-        self.index.blocks(probe.field, among, |block, row| {
-            waiting.add(block, row, bytes, &mut estimate)
-        })?;
-        waiting.drain(&mut estimate)?;
+        self.index
+            .code_rows(probe.field, rows.as_deref(), |number, row| {
+                waiting.add(number, row, coder.row_bytes(), &mut estimate_row)
+            })?;
+        waiting.drain(&mut estimate_row)?;
         let mut likely = best.finish();
-        likely.sort_by(|left, right| left.score.total_cmp(&right.score));
-        let mut others = likely.split_off(count_min.min(likely.len()));
-        for hits in [&mut likely, &mut others] {
-            hits.sort_unstable_by_key(|hit| hit.number);
-        }
+        likely.sort_by(|(left, _), (right, _)| left.score.total_cmp(&right.score));
+        let others = likely.split_off(count_min.min(likely.len()));
         // A vector with huge numbers has no estimate.
         Ok((likely.len() >= nearest.count).then_some(Candidates {
             likely,
@@ -341,7 +364,7 @@ impl<'s> Searcher<'s> {
     }
 }
 
-/// Cached vectors or blocks of one length that are not measured yet, with their numbers.
+/// Cached vectors or rows of codes of one length that are not measured yet, with their numbers.
 #[derive(Default)]
 struct Waiting(Vec<(u64, SharedValue)>);
 

@@ -20,11 +20,11 @@ impl Index<'_> {
         Ok(centre.map(|centre| Coder::new(definition, &centre)))
     }
 
-    /// Visits the blocks of a field, or those in `wanted`, with their numbers.
-    pub(in crate::search) fn blocks<E: From<Failure>>(
+    /// Visits the rows of codes of a field, or those in `wanted`, with their numbers.
+    pub(in crate::search) fn code_rows<E: From<Failure>>(
         &self,
         field: usize,
-        wanted: Option<&[(u64, u32)]>,
+        wanted: Option<&[u64]>,
         visit: impl FnMut(u64, Row<'_>) -> Result<(), E>,
     ) -> Result<(), E> {
         let prefix = terms::of_field(field);
@@ -32,7 +32,7 @@ impl Index<'_> {
         self.rows_of(
             (CODES, &prefix, ranks.start + 1..ranks.end),
             wanted,
-            |block| block.0,
+            |row| *row,
             visit,
         )
     }
@@ -79,28 +79,28 @@ impl Index<'_> {
         };
         let (mut are_equal, mut surplus) = (true, 0_i64);
         self.for_each_vector(field, definition, |(number, position), vector| {
-            let stored = self.block(&coder, &vector_key(field, number / SLOTS as u64, position))?;
+            let stored = self.code_row(&coder, &row_key(&coder, field, (number, position)))?;
             let mut expected = stored.clone();
-            coder.set(&mut expected, number as usize % SLOTS, Some(vector));
+            set_in_row(&coder, &mut expected, number, Some(vector));
             are_equal &= stored == expected;
             surplus -= 1;
             Ok(())
         })?;
-        self.blocks(field, None, |_, row| {
-            row.with_tail(coder.block_bytes(), |block| {
-                surplus += i64::from(Block(block).used().count_ones())
+        self.code_rows(field, None, |_, row| {
+            row.with_tail(coder.row_bytes(), |row| {
+                surplus += i64::from(count_in_row(&coder, row))
             })
         })?;
         Ok(are_equal && surplus == 0)
     }
 
-    fn block(&self, coder: &Coder<'_>, key: &[u8]) -> Result<Vec<u8>, Failure> {
+    fn code_row(&self, coder: &Coder<'_>, key: &[u8]) -> Result<Vec<u8>, Failure> {
         let Some(stored) = self.trees.get(CODES, key)? else {
-            return Ok(vec![0; coder.block_bytes()]);
+            return Ok(vec![0; coder.row_bytes()]);
         };
         Ok(stored[stored
             .len()
-            .checked_sub(coder.block_bytes())
+            .checked_sub(coder.row_bytes())
             .ok_or_else(damaged)?..]
             .to_vec())
     }
@@ -112,12 +112,12 @@ impl Index<'_> {
         (number, position): (u64, usize),
         vector: Option<&[u8]>,
     ) -> Result<(), Failure> {
-        let key = vector_key(field, number / SLOTS as u64, position);
-        let mut block = self.block(coder, &key)?;
-        coder.set(&mut block, number as usize % SLOTS, vector);
-        match Block(&block).used() {
+        let key = row_key(coder, field, (number, position));
+        let mut row = self.code_row(coder, &key)?;
+        set_in_row(coder, &mut row, number, vector);
+        match count_in_row(coder, &row) {
             0 => self.trees.remove(CODES, &key).map(drop),
-            _ => self.trees.put(CODES, &key, &padded(&block)).map(drop),
+            _ => self.trees.put(CODES, &key, &padded(&row)).map(drop),
         }
     }
 
@@ -135,4 +135,27 @@ impl Index<'_> {
             row.with_tail(definition.bytes(), |vector| visit(place, vector))?
         })
     }
+}
+
+fn row_key(coder: &Coder<'_>, field: usize, (number, position): (u64, usize)) -> Vec<u8> {
+    vector_key(
+        field,
+        number / SLOTS as u64 / coder.blocks_per_row(),
+        position,
+    )
+}
+
+fn set_in_row(coder: &Coder<'_>, row: &mut [u8], number: u64, vector: Option<&[u8]>) {
+    let start = (number / SLOTS as u64 % coder.blocks_per_row()) as usize * coder.block_bytes();
+    coder.set(
+        &mut row[start..][..coder.block_bytes()],
+        number as usize % SLOTS,
+        vector,
+    );
+}
+
+fn count_in_row(coder: &Coder<'_>, row: &[u8]) -> u32 {
+    row.chunks(coder.block_bytes())
+        .map(|block| Block(block).used().count_ones())
+        .sum()
 }

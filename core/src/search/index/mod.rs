@@ -7,7 +7,7 @@
 //! | postings | term, number | see [`Occurrences`] |
 //! | words | field, stem, word | |
 //! | vectors | field, number, position u16 | the vector, padded |
-//! | codes | field; or field, number / 32, position u16 | the centre; or a block of `search::codes`, padded |
+//! | codes | field; or field, row, position u16 | the centre; or up to four blocks of `search::codes`, padded |
 //! | lengths | number / 128 | see [`lengths`]; only in the second format |
 //!
 //! A document keeps its number until it leaves the index, so an update writes only what has changed.
