@@ -62,7 +62,7 @@ impl Args {
         self.iter().collect()
     }
 
-    fn iter(&self) -> impl Iterator<Item = &[u8]> {
+    pub(super) fn iter(&self) -> impl Iterator<Item = &[u8]> {
         (0..self.len()).map(|index| &self[index])
     }
 }
@@ -90,6 +90,10 @@ pub(crate) struct Request {
 }
 
 impl Request {
+    pub(crate) fn scans_keys(&self) -> bool {
+        matches!(self.spec.name, "keys" | "scan" | "randomkey")
+    }
+
     /// `None` unless it may wait for a key.
     pub(super) fn blocking(&self) -> Option<Blocking> {
         if !self.spec.has(Flags::BLOCKING) && !self.spec.is(Role::Once) {

@@ -198,3 +198,31 @@ fn lagging_subscribers_of_one_channel_share_its_messages_and_lose_none() {
     }
     assert_fits(&node, "PUBLISH");
 }
+
+#[test]
+fn slow_queries_beside_scans_hold_up_no_other_scan_or_query() {
+    let (_alone, temp) = (alone(), tempfile::tempdir().unwrap());
+    let node = small_node(temp.path());
+    let mut light = node.client();
+    light.asks("FT.CREATE i SCHEMA n NUMERIC SORTABLE", "OK");
+    let fill = "for n = 1, 20000 do redis.call('HSET', n, 'n', n) end";
+    assert_eq!(light.call(&["EVAL", fill, "0"]), Reply::Null);
+    let slow = format!(
+        "FT.AGGREGATE i * APPLY {}1 AS z GROUPBY 0 REDUCE SUM 1 @z TIMEOUT 0\r\n",
+        "@n+".repeat(1000)
+    )
+    .repeat(500);
+    let _heavy = [(); 3].map(|()| {
+        let mut client = node.client();
+        client
+            .send_raw(format!("MULTI\r\nKEYS none\r\n{slow}EXEC\r\n").as_bytes())
+            .unwrap();
+        client
+    });
+    until("the transactions have begun", || {
+        shown(&light.run("CLIENT LIST")).matches("cmd=exec").count() == 3
+    });
+    for _ in 0..3 {
+        light.asks("KEYS 7; FT.SEARCH i * LIMIT 0 0", "[7]; [20000]");
+    }
+}

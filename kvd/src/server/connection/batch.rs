@@ -27,14 +27,13 @@ pub(super) struct Batch {
     last_bytes: usize,
     reads: usize,
     has_costly_read: bool,
-    has_local_read: bool,
+    has_lone_read: bool,
 }
 
 impl Batch {
     /// Whether `request`, of `bytes` bytes, may join. If not, the batch must be executed first.
     pub(super) fn accepts(&self, request: &Request, bytes: usize, entry_bytes_max: usize) -> bool {
-        // A local read skips the read barrier, so it runs alone.
-        if request.spec.has(Flags::LOCAL) || self.bytes + bytes > entry_bytes_max {
+        if runs_alone(request) || self.bytes + bytes > entry_bytes_max {
             return false;
         }
         if !self.has_writes() && !request.spec.is_write() {
@@ -46,7 +45,7 @@ impl Batch {
 
     /// Whether the batch must be executed before anything else joins.
     pub(super) fn is_full(&self) -> bool {
-        self.has_local_read
+        self.has_lone_read
             || self.order.len() >= COMMANDS_MAX
             || self.bytes + self.last_bytes > BYTES_MAX
     }
@@ -60,7 +59,7 @@ impl Batch {
         self.last_bytes = bytes;
         self.reads += usize::from(request.spec.is_read());
         self.has_costly_read |= is_costly_read(&request);
-        self.has_local_read |= request.spec.has(Flags::LOCAL);
+        self.has_lone_read |= runs_alone(&request);
         self.requests.push(request);
         self.order.push(None);
     }
@@ -99,4 +98,9 @@ pub(super) fn resolve(
 
 fn is_costly_read(request: &Request) -> bool {
     request.spec.is_read() && !request.spec.is_cheap(request.args.len())
+}
+
+/// A local read skips the read barrier, and a scan holds one of few permits.
+fn runs_alone(request: &Request) -> bool {
+    request.spec.has(Flags::LOCAL) || request.scans_keys()
 }

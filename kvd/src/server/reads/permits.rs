@@ -9,6 +9,8 @@ use tokio::runtime::Handle;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::timeout;
 
+use crate::server::request::Request;
+
 /// Half of the runtime's blocking threads, so that no job waits for a thread.
 const RUNNING_MAX: usize = 256;
 
@@ -19,14 +21,15 @@ const SLICES_PER_IO_THREAD: usize = 2;
 const SLICES_MIN: usize = 4;
 
 /// The engine loads each string that a scan of the keys passes, before the pool of memory can count it.
-/// Whole scans have their own limit, so that short ones do not wait for them.
-const WHOLE_SCANS_MAX: usize = 2;
+/// Long scans have their own limit, so that short ones do not wait for them.
+const LONG_SCANS_MAX: usize = 2;
 const SHORT_SCANS_MAX: usize = 4;
+const SHORT_COUNT_DIGITS: usize = 5;
 
 pub(crate) struct WorkerReads {
     running: Arc<Semaphore>,
     slices: Arc<Semaphore>,
-    whole_scans: Arc<Semaphore>,
+    long_scans: Arc<Semaphore>,
     short_scans: Arc<Semaphore>,
 }
 
@@ -37,7 +40,7 @@ impl Default for WorkerReads {
         WorkerReads {
             running: Arc::new(Semaphore::new(RUNNING_MAX)),
             slices: Arc::new(Semaphore::new(slices)),
-            whole_scans: Arc::new(Semaphore::new(WHOLE_SCANS_MAX)),
+            long_scans: Arc::new(Semaphore::new(LONG_SCANS_MAX)),
             short_scans: Arc::new(Semaphore::new(SHORT_SCANS_MAX)),
         }
     }
@@ -48,21 +51,37 @@ impl WorkerReads {
         acquire(&self.running).await
     }
 
-    /// `has` says whether the reads include the command with a name.
-    pub(crate) async fn permit_for(&self, has: impl Fn(&str) -> bool) -> OwnedSemaphorePermit {
-        acquire(if has("keys") {
-            &self.whole_scans
-        } else if has("scan") || has("randomkey") {
-            &self.short_scans
-        } else {
-            &self.running
-        })
-        .await
+    pub(crate) async fn permit_for(&self, requests: &[Request]) -> Permit {
+        let (limit, slice) = match requests {
+            // A query may run for minutes, so it takes no scan's permit, even beside one.
+            _ if requests.iter().any(|request| request.spec.is_query()) => {
+                (&self.running, self.slice().await)
+            }
+            [scan] if scan.scans_keys() && !is_long(scan) => {
+                (&self.short_scans, TimeSlice::default())
+            }
+            _ if requests.iter().any(Request::scans_keys) => {
+                (&self.long_scans, TimeSlice::default())
+            }
+            _ => (&self.running, TimeSlice::default()),
+        };
+        Permit {
+            running: acquire(limit).await,
+            slice,
+        }
     }
 
-    pub(crate) async fn slice(&self) -> TimeSlice {
+    async fn slice(&self) -> TimeSlice {
         TimeSlice(Some(acquire(&self.slices).await))
     }
+}
+
+fn is_long(scan: &Request) -> bool {
+    let mut options = scan.args.iter().zip(scan.args.iter().skip(1)).step_by(2);
+    scan.spec.name == "keys"
+        || options.any(|(name, value)| {
+            name.eq_ignore_ascii_case(b"COUNT") && value.len() > SHORT_COUNT_DIGITS
+        })
 }
 
 async fn acquire(semaphore: &Arc<Semaphore>) -> OwnedSemaphorePermit {

@@ -124,13 +124,7 @@ impl Views {
             let (running, slice) = (self.scripts.reader().await, TimeSlice::default());
             return Permit { running, slice };
         }
-        let slice = match requests.iter().any(|request| request.spec.is_query()) {
-            true => self.worker_reads.slice().await,
-            false => TimeSlice::default(),
-        };
-        let has = |name: &str| requests.iter().any(|request| request.spec.name == name);
-        let running = self.worker_reads.permit_for(has).await;
-        Permit { running, slice }
+        self.worker_reads.permit_for(requests).await
     }
 }
 
