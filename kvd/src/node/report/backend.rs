@@ -36,11 +36,7 @@ pub(in crate::node) fn backend_info(
     if let Some(time) = core.machine.flusher().replay_time() {
         line("backend_replay_estimate_ms", time.as_millis().to_string());
     }
-    if let Some(cold) = core
-        .machine
-        .flusher()
-        .cold_replay(core.disk.budget().engine)
-    {
+    if let Some(cold) = core.machine.cold_replay(core.disk.budget().engine) {
         line(
             "backend_cold_replay_estimate_ms",
             cold.estimate_ms.to_string(),

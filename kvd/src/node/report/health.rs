@@ -218,7 +218,6 @@ impl Reporter {
                 cold_replay: self
                     .core
                     .machine
-                    .flusher()
                     .cold_replay(self.core.disk.budget().engine),
                 log_sync_ms: self.core.fitness().sync_ms,
                 disk_hang: self.core.vitals.hang(),

@@ -19,6 +19,7 @@ pub(crate) mod checkpoints;
 pub(crate) mod entries;
 pub(crate) mod fetch;
 mod jobs;
+mod pace;
 pub mod position;
 mod progress;
 pub(crate) mod scripts;

@@ -26,12 +26,14 @@ use super::entries::digests::Digests;
 use super::entries::executor::Executor;
 use super::fetch::{self, Fetcher};
 use super::jobs::{ApplyJob, SnapshotJob, run, spool};
+use super::pace::Pace;
 use super::position::Position;
 pub(crate) use super::progress::ApplyProgress;
 use super::progress::WorkerState;
 pub use super::progress::{ApplyProgress as Progress, Observer};
 use super::scripts::precomputed::Precomputed;
 use crate::env::{self, BoxFuture, Env, Watched as _, Worker, Workers};
+use crate::metrics::status::ColdReplay;
 use crate::raft::entry::Group;
 use crate::raft::log::{Hold, LogStore};
 use crate::raft::snapshot::spool::{SnapshotData, SnapshotMeta, SnapshotSource, Spool};
@@ -69,6 +71,7 @@ struct Inner {
     precomputed: Arc<Precomputed>,
     /// Small batches may be applied on Raft's thread.
     in_place: AtomicBool,
+    pace: Mutex<Pace>,
     /// The state has been made durable since Raft last asked for a snapshot.
     durable_since_snapshot: AtomicBool,
     /// Raft has stopped, and the engine is released.
@@ -164,6 +167,7 @@ impl StateMachine {
                 shared,
                 precomputed,
                 in_place: AtomicBool::new(false),
+                pace: Mutex::default(),
                 durable_since_snapshot: AtomicBool::new(false),
                 closed: AtomicBool::new(false),
             }),
@@ -380,6 +384,15 @@ impl StateMachine {
         self.inner.flusher.close().await
     }
 
+    /// The replay after a crash now. It includes the committed entries that are not applied yet.
+    pub(crate) fn cold_replay(&self, engine_bytes: u64) -> Option<ColdReplay> {
+        let mut replay = self.flusher().cold_replay(engine_bytes)?;
+        let committed = self.inner.log.committed().map_or(0, |id| id.index);
+        let waiting = committed.saturating_sub(self.progress().current().index);
+        replay.estimate_ms += self.inner.pace.locked().time_of(waiting).as_millis() as u64;
+        Some(replay)
+    }
+
     /// Applies committed entries, in batches.
     async fn apply_all<S>(&self, mut entries: S) -> io::Result<()>
     where
@@ -409,6 +422,7 @@ impl StateMachine {
                     None => break,
                 }
             }
+            let (began, count) = (Instant::now(), batch.len());
             let mut _fetched = Vec::new();
             if let Some(fetcher) = fetcher {
                 // The leader has fetched for its own entries before their append.
@@ -444,6 +458,7 @@ impl StateMachine {
                 }
                 batch = wait.await.map_err(|_| ended())??;
             }
+            self.inner.pace.locked().record(count, began.elapsed());
         }
         Ok(())
     }
