@@ -75,6 +75,10 @@ fn throttled_writes_are_reported_with_their_remedy() {
         info("backend_throttled_seconds") != "0.000" && info("backend_throttled_share") != "0.0000"
     });
     assert_eq!(info("backend_throttle_limit"), "memory");
+    // On a busy machine the copies' reads count as slow for a while, which has another remedy.
+    until("the checkpoint is done and reads are quick", || {
+        info("backend_durable_behind") == "0" && info("backend_slow_reads") == "0"
+    });
     let remedy = info("backend_throttle_remedy");
     assert!(remedy.contains("--maxmemory"), "{remedy}");
     let text = status();

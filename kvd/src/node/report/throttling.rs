@@ -9,7 +9,7 @@ use crate::raft::apply::state_machine::{BacklogLimit, StateMachine};
 const LSM_ENGINE: &str = "fjall";
 
 /// While reads wait for the disk, no other engine helps.
-const SLOW_READS: &str = "add memory or use a disk with faster reads";
+const SLOW_READS: &str = "raise --maxmemory or use a disk with faster reads";
 
 /// A volatile engine, or one without views, gets no larger backlog than this from any budget.
 const SMALL_BACKLOG_BYTES_MAX: usize = 160 << 20;
