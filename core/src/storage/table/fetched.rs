@@ -34,6 +34,11 @@ impl Fetched {
         self.is_full
     }
 
+    /// The part that it takes of all that may be pinned.
+    pub fn share(&self) -> f64 {
+        self.bytes as f64 / self.table.pinned_bytes_max.load(Relaxed).max(1) as f64
+    }
+
     /// Adds what the engine had for `key` when it held batch `flushed`. Returns whether there was room.
     pub(in crate::storage) fn add(
         &mut self,

@@ -8,6 +8,8 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::sync::atomic::AtomicUsize;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use derive_new::new;
@@ -26,15 +28,16 @@ use super::position::Position;
 use super::scripts::prepared::SCRIPT_EFFECTS;
 use crate::env::{self, Workers};
 use crate::raft::entry::{self, Group, GroupBuilder, Rule};
-use crate::raft::types::Entry;
+use crate::raft::types::{Entry, proposal_bytes};
 use crate::scripting::ScriptEffect;
 
 /// The reads in flight for one caller, and for all together.
 pub(crate) const READERS: usize = 32;
 const READERS_MAX: usize = 64;
 
-/// Entries of about this size are fetched for together, so that what they need can stay pinned.
-pub(crate) const WINDOW_BYTES: usize = 128 << 10;
+/// A *window* is the entries that are fetched for together. It grows from the first size to the second.
+const FIRST_WINDOW_BYTES: usize = 16 << 10;
+const WINDOW_BYTES_MAX: usize = 128 << 10;
 
 /// A client's batch goes on after this time, so that a hung read meets the batch's own deadlines.
 const CLIENT_WAIT_MAX: Duration = Duration::from_secs(2);
@@ -50,6 +53,8 @@ pub(crate) struct Fetcher {
     store: Arc<Store>,
     #[new(value = "Arc::new(Semaphore::new(READERS_MAX))")]
     readers: Arc<Semaphore>,
+    #[new(value = "FIRST_WINDOW_BYTES.into()")]
+    window_bytes: AtomicUsize,
 }
 
 /// One worker's state of the store.
@@ -62,6 +67,11 @@ struct Basis<'a> {
 impl Fetcher {
     pub(crate) fn is_needed(&self) -> bool {
         self.store.engine().is_slow()
+    }
+
+    /// The size of the entries that the next call of [`Self::for_entries`] should get.
+    pub(crate) fn window_bytes(&self) -> usize {
+        self.window_bytes.load(Relaxed)
     }
 
     pub(crate) async fn for_client(&self, workers: &dyn Workers, groups: &[Group]) -> Vec<Fetched> {
@@ -79,6 +89,7 @@ impl Fetcher {
         expiry_floor_ms: Option<u64>,
     ) -> Vec<Fetched> {
         let (mut groups, mut time_ms, mut commands) = (Vec::new(), 0, 0);
+        let bytes = entries.iter().map(|(it, _)| proposal_bytes(it)).sum();
         for (entry, is_wanted) in entries {
             if let EntryPayload::Normal(proposal) = &entry.payload
                 && let Ok((stamp, own)) = entry::decode(proposal.bytes.clone())
@@ -102,7 +113,10 @@ impl Fetcher {
             });
             groups.extend(expiring.await.flatten().into_iter().flatten().map(deletion));
         }
-        self.fetch(workers, &groups).await
+        let fetched = self.fetch(workers, &groups).await;
+        self.window_bytes
+            .store(next_window_bytes(bytes, &fetched), Relaxed);
+        fetched
     }
 
     async fn fetch(&self, workers: &dyn Workers, groups: &[Group]) -> Vec<Fetched> {
@@ -185,6 +199,17 @@ impl Fetcher {
     }
 }
 
+/// A short command may need many kilobytes, and apply reads one by one whatever could not be pinned.
+/// A window therefore aims at half of the room, going by the last one, which had `bytes`.
+fn next_window_bytes(bytes: usize, fetched: &[Fetched]) -> usize {
+    let grown = (2 * bytes).clamp(FIRST_WINDOW_BYTES, WINDOW_BYTES_MAX);
+    let share: f64 = fetched.iter().map(Fetched::share).sum();
+    if share == 0.0 {
+        return grown;
+    }
+    ((bytes as f64 / share / 2.0) as usize).clamp(1, grown)
+}
+
 fn fetch_all<T>(
     store: &Store,
     items: Vec<T>,
@@ -259,7 +284,7 @@ fn for_each_command(groups: &[Group], mut visit: impl FnMut(Db, &'static Spec, &
 #[cfg(test)]
 mod tests {
     use kvd_core::level::FEATURE_LEVEL;
-    use kvd_core::storage::{Caps, Feed, MemoryEngine, Read as _};
+    use kvd_core::storage::{Budget, Caps, Feed, MemoryEngine, Read as _};
 
     use super::*;
     use crate::env::Threads;
@@ -332,6 +357,36 @@ mod tests {
             }
             assert!(10 * misses[1] < misses[0], "{change}: {misses:?}");
         }
+    }
+
+    #[tokio::test]
+    async fn a_backlog_of_short_commands_on_large_values_is_fetched_in_windows_that_fit() {
+        let mut executor = executor();
+        let store = executor.store().clone();
+        let value = "x".repeat(4000);
+        let filling = entry_of(1, (0..4000).map(|n| format!("SET k{n} {value}")));
+        executor.apply([&filling].into_iter()).unwrap();
+        store.sync().unwrap();
+        store.set_budget(Budget {
+            total: usize::MAX,
+            cache: 0,
+            unflushed: 8 << 20,
+        });
+        store.tend().unwrap();
+        let mut backlog = (0..4000).map(|n| entry_of(2 + n, [format!("SETNX k{n} 1")]));
+        let (fetcher, mut misses, mut windows) = (Fetcher::new(store.clone()), 0, 0);
+        while let Some(first) = backlog.next() {
+            let more = fetcher.window_bytes() / proposal_bytes(&first);
+            let mut window = vec![first];
+            window.extend(backlog.by_ref().take(more));
+            let entries = window.iter().map(|entry| (entry, true)).collect();
+            let _fetched = fetcher.for_entries(&Threads, entries, None).await;
+            let before = store.cache_counts().misses;
+            executor.apply(window.iter()).unwrap();
+            misses += store.cache_counts().misses - before;
+            windows += 1;
+        }
+        assert!(misses < 400 && windows < 40, "{misses} in {windows}");
     }
 
     #[tokio::test]

@@ -24,7 +24,7 @@ pub(crate) use super::checkpoints::schedule::BacklogLimit;
 use super::entries::deferral;
 use super::entries::digests::Digests;
 use super::entries::executor::Executor;
-use super::fetch::{self, Fetcher};
+use super::fetch::Fetcher;
 use super::jobs::{ApplyJob, SnapshotJob, run, spool};
 use super::pace::Pace;
 use super::position::Position;
@@ -405,7 +405,7 @@ impl StateMachine {
             let fetcher = self.fetcher();
             let bytes_max = match self.inner.flusher.is_limited() {
                 true => LIMITED_BATCH_BYTES_MAX,
-                false if fetcher.is_some() => fetch::WINDOW_BYTES,
+                false if fetcher.is_some() => self.inner.fetcher.window_bytes(),
                 false => BATCH_BYTES_MAX,
             };
             while batch.len() < ENTRIES_PER_BATCH_MAX && bytes < bytes_max {

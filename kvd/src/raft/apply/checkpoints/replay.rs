@@ -9,7 +9,7 @@ use std::io;
 
 use crate::env::Workers;
 use crate::raft::apply::entries::executor::{Executor, Stop};
-use crate::raft::apply::fetch::{self, Fetcher};
+use crate::raft::apply::fetch::Fetcher;
 use crate::raft::log::LogStore;
 use crate::raft::types::{Entry, proposal_bytes};
 
@@ -55,7 +55,7 @@ pub async fn replay(
         // The first window is short too, since it shows whether the engine is slow.
         let is_slow = fetcher.is_needed() || first == begin;
         let bytes_max = if is_slow {
-            fetch::WINDOW_BYTES
+            fetcher.window_bytes()
         } else {
             LAYER_BYTES
         };
