@@ -1,33 +1,22 @@
 //! Turns a client's requests into a command batch, and proposes it.
 
-use std::pin::pin;
 use std::sync::Arc;
-use std::sync::atomic::AtomicU64;
-use std::sync::atomic::Ordering::Relaxed;
-use std::time::Duration;
 
 use derive_new::new;
 use kvd_core::command::{self, Flags};
 use kvd_core::keyspace::Db;
 use kvd_core::level::{DATA_TYPES_LEVEL, DOCUMENTS_LEVEL};
 use kvd_core::resp::Reply;
-use tokio::sync::{Semaphore, SemaphorePermit};
-use tokio::time::timeout;
 
 use super::blocked::BlockedClients;
 use super::host::{Condition, Host, internal};
+use super::large_writes::{LARGE_BYTES, LargeWrites};
 use super::logins::Logins;
 use super::proposed::{BatchError, Extent, Proposed};
 use super::request::Request;
 use super::session::{Session, Watched};
 use crate::raft::apply::scripts::rehearsal::has_scripts;
 use crate::raft::entry::{Group, GroupBuilder, Rule};
-
-/// A proposal copies its requests. Those of this size wait for room, so that few are in memory twice.
-const LARGE_BYTES: usize = 256 << 10;
-const COPIED_BYTES_MAX: usize = 6 << 20;
-/// They stop waiting if none succeeds for this long. Without a leader, their deadlines would add up.
-const ROOM_WAIT_MAX: Duration = Duration::from_secs(2);
 
 /// Whether apply may execute only the first requests of a batch; see `apply::entries::deferral`.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -44,10 +33,8 @@ pub(crate) struct Writer {
     host: Arc<dyn Host>,
     logins: Arc<Logins>,
     blocked: Arc<BlockedClients>,
-    #[new(value = "Semaphore::new(COPIED_BYTES_MAX)")]
-    room: Semaphore,
-    #[new(default)]
-    large_executed: AtomicU64,
+    #[new(value = "LargeWrites::new()")]
+    large: LargeWrites,
 }
 
 impl Writer {
@@ -124,7 +111,8 @@ impl Writer {
         let bytes: usize = requests.clone().map(Request::bytes).sum();
         let mut room = None;
         if bytes >= LARGE_BYTES {
-            room = Box::pin(self.room_for(bytes)).await;
+            let has_leader = || self.host.status().leader.is_some();
+            room = Box::pin(self.large.room_for(bytes, has_leader)).await;
         }
         let (mut group, selects) = encode(requests.clone(), watched);
         group.grant = grant;
@@ -142,8 +130,9 @@ impl Writer {
         }
         let commands = group.len();
         let proposed = self.host.propose(group).await;
-        if room.take().is_some() && matches!(proposed, Proposed::Executed { .. }) {
-            self.large_executed.fetch_add(1, Relaxed);
+        if room.take().is_some() {
+            self.large
+                .record(matches!(proposed, Proposed::Executed { .. }));
         }
         session.record_write(proposed.index());
         let (extent, mut replies) = match proposed {
@@ -168,20 +157,6 @@ impl Writer {
             Box::pin(self.blocked.yield_to_waiters()).await;
         }
         Ok((extent, replies))
-    }
-
-    async fn room_for(&self, bytes: usize) -> Option<SemaphorePermit<'_>> {
-        // One huge request leaves room for the others.
-        let permits = bytes.min(COPIED_BYTES_MAX / 2) as u32;
-        let mut wait = pin!(self.room.acquire_many(permits));
-        loop {
-            let before = self.large_executed.load(Relaxed);
-            match timeout(ROOM_WAIT_MAX, wait.as_mut()).await {
-                Ok(room) => return room.ok(),
-                Err(_) if self.large_executed.load(Relaxed) == before => return None,
-                Err(_) => {}
-            }
-        }
     }
 
     /// Returns whether a client waits for a key that these requests have written. A follower may
