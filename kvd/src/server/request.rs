@@ -90,6 +90,10 @@ pub(crate) struct Request {
 }
 
 impl Request {
+    pub(crate) fn is_costly_read(&self) -> bool {
+        self.spec.is_read() && !self.spec.is_cheap(self.args.len())
+    }
+
     pub(crate) fn scans_keys(&self) -> bool {
         matches!(self.spec.name, "keys" | "scan" | "randomkey")
     }

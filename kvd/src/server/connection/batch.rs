@@ -40,7 +40,7 @@ impl Batch {
             return true;
         }
         // Every member executes the reads of an entry, so they must be few and cheap.
-        self.reads < READS_WITH_WRITES_MAX && !self.has_costly_read && !is_costly_read(request)
+        self.reads < READS_WITH_WRITES_MAX && !self.has_costly_read && !request.is_costly_read()
     }
 
     /// Whether the batch must be executed before anything else joins.
@@ -58,7 +58,7 @@ impl Batch {
         self.bytes += bytes;
         self.last_bytes = bytes;
         self.reads += usize::from(request.spec.is_read());
-        self.has_costly_read |= is_costly_read(&request);
+        self.has_costly_read |= request.is_costly_read();
         self.has_lone_read |= runs_alone(&request);
         self.requests.push(request);
         self.order.push(None);
@@ -96,11 +96,7 @@ pub(super) fn resolve(
     });
 }
 
-fn is_costly_read(request: &Request) -> bool {
-    request.spec.is_read() && !request.spec.is_cheap(request.args.len())
-}
-
-/// A local read skips the read barrier, and a scan holds one of few permits.
+/// A local read skips the read barrier, and a costly scan holds one of few permits.
 fn runs_alone(request: &Request) -> bool {
-    request.spec.has(Flags::LOCAL) || request.scans_keys()
+    request.spec.has(Flags::LOCAL) || request.scans_keys() && request.is_costly_read()
 }

@@ -233,7 +233,7 @@ impl Reader {
                 Ok(seen) if seen.obstacle == Some(Obstacle::NeedsWorker) => cheap = false,
                 Ok(seen) if seen.obstacle == Some(Obstacle::NeedsMemory) => {
                     match Box::pin(claim.wait(arrived)).await {
-                        Ok(()) => cheap = false,
+                        Ok(()) => (cheap, attempts.holds_memory) = (false, true),
                         Err(error) if together => return (requests, Err(error.into())),
                         Err(error) => return (requests, Ok(vec![error.into()])),
                     }

@@ -31,6 +31,8 @@ pub(crate) struct WorkerReads {
     slices: Arc<Semaphore>,
     long_scans: Arc<Semaphore>,
     short_scans: Arc<Semaphore>,
+    /// For a scan that has waited for the pool. Its memory would be idle behind the other scans.
+    resumed_scans: Arc<Semaphore>,
 }
 
 impl Default for WorkerReads {
@@ -42,6 +44,7 @@ impl Default for WorkerReads {
             slices: Arc::new(Semaphore::new(slices)),
             long_scans: Arc::new(Semaphore::new(LONG_SCANS_MAX)),
             short_scans: Arc::new(Semaphore::new(SHORT_SCANS_MAX)),
+            resumed_scans: Arc::new(Semaphore::new(1)),
         }
     }
 }
@@ -51,19 +54,21 @@ impl WorkerReads {
         acquire(&self.running).await
     }
 
-    pub(crate) async fn permit_for(&self, requests: &[Request]) -> Permit {
-        let (limit, slice) = match requests {
-            // A query may run for minutes, so it takes no scan's permit, even beside one.
-            _ if requests.iter().any(|request| request.spec.is_query()) => {
-                (&self.running, self.slice().await)
-            }
-            [scan] if scan.scans_keys() && !is_long(scan) => {
-                (&self.short_scans, TimeSlice::default())
-            }
-            _ if requests.iter().any(Request::scans_keys) => {
-                (&self.long_scans, TimeSlice::default())
-            }
-            _ => (&self.running, TimeSlice::default()),
+    pub(crate) async fn permit_for(&self, requests: &[Request], holds_memory: bool) -> Permit {
+        let has_query = requests.iter().any(|request| request.spec.is_query());
+        let slice = match has_query {
+            true => self.slice().await,
+            false => TimeSlice::default(),
+        };
+        // A query may run for minutes, so it takes no scan's permit, even beside one.
+        let limit = if has_query || !requests.iter().any(Request::scans_keys) {
+            &self.running
+        } else if holds_memory {
+            &self.resumed_scans
+        } else if is_short(requests) {
+            &self.short_scans
+        } else {
+            &self.long_scans
         };
         Permit {
             running: acquire(limit).await,
@@ -74,6 +79,13 @@ impl WorkerReads {
     async fn slice(&self) -> TimeSlice {
         TimeSlice(Some(acquire(&self.slices).await))
     }
+}
+
+/// Whether they are all cheap, apart from one short scan.
+fn is_short(requests: &[Request]) -> bool {
+    let mut costly = requests.iter().filter(|request| request.is_costly_read());
+    let is_short_scan = |request: &Request| request.scans_keys() && !is_long(request);
+    costly.next().is_none_or(is_short_scan) && costly.next().is_none()
 }
 
 fn is_long(scan: &Request) -> bool {
@@ -117,9 +129,40 @@ impl TimeSlice {
 mod tests {
     use std::future::pending;
 
+    use futures_util::FutureExt as _;
+    use kvd_core::command;
+    use kvd_core::keyspace::Db;
     use tokio::time::Instant;
 
     use super::*;
+    use crate::server::request::Args;
+
+    #[test]
+    fn only_a_long_scan_without_memory_waits_for_other_long_ones() {
+        let reads = WorkerReads::default();
+        let request = |line: &str| {
+            let args: Vec<_> = line.split(' ').map(str::as_bytes).collect();
+            Request {
+                spec: command::lookup(&args).unwrap(),
+                args: Args::copied(&args),
+                db: Db::FIRST,
+                level: 0,
+                grant: None,
+            }
+        };
+        let permit = |lines: &str, holds_memory| {
+            let requests: Vec<_> = lines.split("; ").map(request).collect();
+            reads.permit_for(&requests, holds_memory).now_or_never()
+        };
+        let _running = [(); LONG_SCANS_MAX].map(|()| permit("KEYS *", false).unwrap());
+        for long in ["KEYS *", "SCAN 0 COUNT 100000", "SCAN 0; SUNION a b"] {
+            assert!(permit(long, false).is_none(), "{long}");
+            assert!(permit(long, true).is_some(), "{long}");
+        }
+        for short in ["SCAN 0", "GET a; SCAN 0 COUNT 10", "RANDOMKEY; RANDOMKEY"] {
+            assert!(permit(short, false).is_some(), "{short}");
+        }
+    }
 
     #[tokio::test(start_paused = true)]
     async fn a_query_waits_for_slow_ones_but_only_for_one_slice() {

@@ -1,8 +1,8 @@
 //! The memory that running reads share. `kvd_core::allowance` measures what each holds.
 //!
 //! A read takes more as it grows. If there is none, the read is stopped and gives back all that it has,
-//! including its view. It then waits for twice what it needed, and starts again. No read waits while
-//! it holds memory, so there is no deadlock.
+//! including its view. It then waits for twice what it needed, and starts again. No read waits for
+//! memory while it holds some, so there is no deadlock.
 //!
 //! One read at a time may be *oversized*: it has only its command's own limits. It holds nothing of the
 //! pool, so that smaller reads do not wait for it.

@@ -30,6 +30,9 @@ pub(crate) struct ReadAttempts {
     /// Replicated time must advance before the next view.
     #[new(default)]
     needs_tick: bool,
+    /// It has waited for memory of the pool.
+    #[new(default)]
+    pub(super) holds_memory: bool,
 }
 
 impl ReadAttempts {
@@ -71,7 +74,7 @@ impl Views {
         }
         let reading = self.host.read(level, after).await?;
         let (reading, permit) = if needs_permit {
-            let permit = self.permit_for(requests).map(Some);
+            let permit = self.permit_for(requests, attempts.holds_memory).map(Some);
             Box::pin(self.admit_read(reading, (level, after), permit)).await?
         } else {
             (reading, None)
@@ -116,7 +119,7 @@ impl Views {
     }
 
     /// Waits for the right to execute these reads on a worker.
-    async fn permit_for(&self, requests: &[Request]) -> Permit {
+    async fn permit_for(&self, requests: &[Request], holds_memory: bool) -> Permit {
         let runs_script = |request: &Request| {
             request.spec.has(Flags::INTERPRETED) && !request.spec.has(Flags::ALLOW_BUSY)
         };
@@ -124,7 +127,7 @@ impl Views {
             let (running, slice) = (self.scripts.reader().await, TimeSlice::default());
             return Permit { running, slice };
         }
-        self.worker_reads.permit_for(requests).await
+        self.worker_reads.permit_for(requests, holds_memory).await
     }
 }
 

@@ -26,6 +26,15 @@ async fn a_pipeline_is_answered_in_its_order() {
 }
 
 #[tokio::test]
+async fn randomkey_does_not_split_a_batch_of_writes() {
+    let world = World::new();
+    let (requests, answers) = ("SET a 1\r\nRANDOMKEY\r\n", "+OK\r\n$1\r\na\r\n");
+    let mut client = world.client();
+    client.says(&requests.repeat(2), &answers.repeat(2)).await;
+    assert_eq!(world.fake.state().groups, [4]);
+}
+
+#[tokio::test]
 async fn a_hundred_thousand_commands_of_one_pipeline_are_answered() {
     let answers = talk(&b"INCR n\r\n".repeat(100_000)).await;
     assert!(answers.ends_with(":100000\r\n"));
