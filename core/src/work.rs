@@ -5,7 +5,7 @@
 //!
 //! From [`WORK_LEVEL`](crate::level::WORK_LEVEL) on, these counts are replicated behaviour. They must
 //! follow from the command and the logical state alone: never from a cache, a memtable, a run of
-//! commands or a member's subscribers.
+//! commands or a member's subscribers. `tests/releases/work` has the counts of each released level.
 
 use std::cell::Cell;
 use std::sync::Mutex;
@@ -64,3 +64,6 @@ pub(crate) fn measure<T>(run: impl FnOnce() -> T) -> (T, u64) {
 pub(crate) fn uncounted<T>(run: impl FnOnce() -> T) -> T {
     measure(run).0
 }
+
+#[cfg(test)]
+mod tests;
