@@ -4,11 +4,11 @@ use kvd::exit;
 use kvd_tests::{done, refused, shared, until};
 
 use super::fixtures::Fixture;
-use super::level_9;
+use super::{level_9, level_10};
 use crate::dialogue::Dialogue as _;
 
 /// Each release that has an archive, with the feature level of its data.
-const RELEASES: [(&str, u16); 2] = [("0.3.0", 9), ("0.4.0", 10)];
+const RELEASES: [(&str, u16); 3] = [("0.3.0", 9), ("0.4.0", 10), ("0.5.0", 11)];
 
 fn assert_whole(archive: &str) {
     let list = done(&["archive", "list", archive]);
@@ -79,7 +79,13 @@ fn an_upgraded_node_continues_the_archive_of_each_release() {
 #[test]
 fn both_timelines_of_a_forked_archive_restore_and_its_node_continues_its_own() {
     let _shared = shared();
-    let fixture = Fixture::unpack("0.4.0", "timelines");
+    for release in level_10::RELEASES {
+        check_timelines(release);
+    }
+}
+
+fn check_timelines(release: &str) {
+    let fixture = Fixture::unpack(release, "timelines");
     let (archive, own) = (fixture.path("archive"), fixture.read("timeline"));
     let assert_restores = |name: &str, [flag, value]: [&str; 2], history: &str| {
         done(&[

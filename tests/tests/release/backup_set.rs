@@ -4,11 +4,18 @@ use kvd_tests::{done, shared};
 
 use super::fixtures::Fixture;
 use super::level_4::{Session, collections};
+use super::level_10::RELEASES;
 
 #[test]
-fn a_backup_set_of_0_4_0_is_verified_restored_and_loaded() {
+fn backup_sets_of_each_release_are_verified_restored_and_loaded() {
     let _shared = shared();
-    let fixture = Fixture::unpack("0.4.0", "backup-set");
+    for release in RELEASES {
+        check_backup_set(release);
+    }
+}
+
+fn check_backup_set(release: &str) {
+    let fixture = Fixture::unpack(release, "backup-set");
     let set = fixture.path("set");
     let verified = done(&["snapshot", "verify", &set]);
     for (shard, slots, keys) in [("shard0", "0-8191", "30"), ("shard1", "8192-16383", "1")] {

@@ -7,13 +7,20 @@ use std::time::UNIX_EPOCH;
 
 use kvd::resp::Reply;
 use kvd_tests::{Node, done, repository, shared, text};
+use serde_json::Value;
 use tempfile::TempDir;
 
 use super::{level_4, level_9, level_10};
 use crate::preload::preload;
 
 /// Each release with the feature level of its data.
-const RELEASES: [(&str, u16); 4] = [("0.1.0", 1), ("0.2.0", 4), ("0.3.0", 9), ("0.4.0", 10)];
+const RELEASES: [(&str, u16); 5] = [
+    ("0.1.0", 1),
+    ("0.2.0", 4),
+    ("0.3.0", 9),
+    ("0.4.0", 10),
+    ("0.5.0", 11),
+];
 const ENGINES: [&str; 3] = ["redb", "sled", "fjall"];
 
 /// An unpacked archive.
@@ -79,6 +86,16 @@ impl Fixture {
             .lines()
             .find_map(|line| line.strip_prefix("digest"));
         assert_eq!(digest.map(str::trim), Some(&*self.read("digest")));
+    }
+
+    /// How often a command, named in lower case, is in each log entry that has it.
+    pub(super) fn logged(&self, command: &str) -> Vec<u64> {
+        let log = done(&["log", "inspect", &self.path("node0"), "--json"]);
+        let counts = log.lines().filter_map(|line| {
+            let record: Value = serde_json::from_str(&line.to_lowercase()).unwrap();
+            record["commands"][command].as_u64()
+        });
+        counts.collect()
     }
 
     /// Starts a node on the data, checks it, writes to it, and does so again after a crash.

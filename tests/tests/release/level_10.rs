@@ -1,12 +1,14 @@
-//! The documents, indexes, deltas and deferred commands that `tests/releases/data/create` wrote at
-//! feature level 10.
+//! The documents, indexes, deltas and deferred commands that `tests/releases/data/create` wrote from
+//! feature level 10 on.
 
 use kvd_tests::{Node, done, shared, until};
-use serde_json::Value;
 
 use super::fixtures::Fixture;
 use super::level_4::Session;
 use crate::dialogue::Dialogue as _;
+
+/// Each release with this level or a later one.
+pub(super) const RELEASES: [&str; 2] = ["0.4.0", "0.5.0"];
 
 /// Checks the documents and indexes whose names start with `prefix`.
 pub(super) fn check(node: &Node, prefix: &str) {
@@ -56,9 +58,15 @@ pub(super) fn check(node: &Node, prefix: &str) {
 }
 
 #[test]
-fn the_unmerged_deltas_of_0_4_0_are_read_and_merged() {
+fn the_unmerged_deltas_of_each_release_are_read_and_merged() {
     let _shared = shared();
-    let fixture = Fixture::unpack("0.4.0", "deltas");
+    for release in RELEASES {
+        check_deltas(release);
+    }
+}
+
+fn check_deltas(release: &str) {
+    let fixture = Fixture::unpack(release, "deltas");
     fixture.verify();
     // This node writes no delta, so a merge proves that the fixture has one.
     let mut node = fixture
@@ -84,18 +92,19 @@ fn the_unmerged_deltas_of_0_4_0_are_read_and_merged() {
 }
 
 #[test]
-fn the_deferred_commands_in_a_log_of_0_4_0_are_executed_once() {
+fn the_deferred_commands_in_a_log_of_each_release_are_executed_once() {
     let _shared = shared();
+    check_deferred("0.4.0", &[8, 5, 2]);
+    check_deferred("0.5.0", &[8, 2, 2, 2, 2, 1]);
+}
+
+/// `pushes` has the number of RPUSH commands in each entry of the pipeline.
+fn check_deferred(release: &str, pushes: &[u64]) {
     for replays_offline in [false, true] {
-        let fixture = Fixture::unpack("0.4.0", "deferred");
+        let fixture = Fixture::unpack(release, "deferred");
         let dir = fixture.path("node0");
         fixture.verify();
-        let log = done(&["log", "inspect", &dir, "--json"]);
-        let pushes = log.lines().filter_map(|line| {
-            let record: Value = serde_json::from_str(&line.to_lowercase()).unwrap();
-            record["commands"]["rpush"].as_u64()
-        });
-        assert!(pushes.eq([8, 5, 2]), "{log}");
+        assert_eq!(fixture.logged("rpush"), pushes);
         if replays_offline {
             done(&["recover", "--force-new-cluster", &dir]);
         }

@@ -4,6 +4,7 @@ mod archive;
 mod backup_set;
 mod fixtures;
 mod level_10;
+mod level_11;
 mod level_4;
 mod level_9;
 mod shards;

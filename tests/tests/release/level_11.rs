@@ -1,0 +1,110 @@
+//! The deferred commands and the unfinished refill that `tests/releases/data/create` wrote at feature
+//! level 11.
+
+use kvd_tests::{Node, done, shared, until};
+
+use super::fixtures::Fixture;
+use crate::dialogue::{Dialogue as _, shown};
+
+/// Each counter, with the heavy command before its INCR and how often that command was sent.
+const PIPELINES: [(&str, &str, u64); 12] = [
+    ("string", "expireat", 151),
+    ("bitmap", "bitop", 150),
+    ("hll", "pfmerge", 450),
+    ("list", "lmove", 150),
+    ("set", "sunionstore", 150),
+    ("zset", "zrangestore", 150),
+    ("geo", "geosearchstore", 150),
+    ("hash", "hgetex", 150),
+    ("stream", "xclaim", 150),
+    ("json", "json.numincrby", 150),
+    ("index", "hincrby", 150),
+    ("once", "once", 150),
+];
+
+#[test]
+fn a_replay_defers_the_commands_of_every_type_that_0_5_0_deferred() {
+    let _shared = shared();
+    for replays_offline in [false, true] {
+        let fixture = Fixture::unpack("0.5.0", "deferred-types");
+        fixture.verify();
+        if replays_offline {
+            done(&["recover", "--force-new-cluster", &fixture.path("node0")]);
+        } else {
+            // A deferred command is in the log more than once.
+            let times_logged = |command: &str| fixture.logged(command).iter().sum::<u64>();
+            for (_, command, sent) in PIPELINES {
+                assert!(times_logged(command) > sent, "{command}");
+            }
+            assert!(times_logged("getex") > 10 * 70, "the transactions");
+        }
+        // A later level may add to what the digest covers.
+        let mut node = fixture
+            .node("node0", "redb")
+            .env("KVD_MAX_FEATURE_LEVEL", "11");
+        node.start();
+        let mut client = node.client();
+        for (name, ..) in PIPELINES {
+            let count = client.run(&format!("GET {name}:count"));
+            assert_eq!(shown(&count), "150", "{name}");
+        }
+        client.asks("GET transaction:count; GET light:count", "10; 150");
+        client.asks("DEBUG CHECK-INDEX index", "OK");
+        client.asks("DEBUG DIGEST", &fixture.read("replayed-digest"));
+    }
+}
+
+/// Checks the answers that do not depend on how far the refill has come.
+fn check_indexes(node: &Node) {
+    let mut client = node.client();
+    for (request, reply) in [
+        ("FT.SEARCH refilled common LIMIT 0 0", "[297]"),
+        (
+            "FT.SEARCH refilled changed NOCONTENT SORTBY n",
+            "[2 doc:2 doc:299]",
+        ),
+        (
+            "FT.SEARCH refilled word1|word300|word301 NOCONTENT",
+            "[1 doc:301]",
+        ),
+        (
+            r#"FT.SEARCH refilled "*=>[KNN 1 @v $v]" NOCONTENT PARAMS 2 v "\x00\x00\x00\x41\x00\x00\x00\x00" DIALECT 2"#,
+            "[1 doc:8]",
+        ),
+        (
+            "FT.SEARCH waiting @n:[299,301] NOCONTENT SORTBY n",
+            "[2 doc:299 doc:301]",
+        ),
+        ("DEBUG CHECK-INDEX refilled", "OK"),
+        ("DEBUG CHECK-INDEX waiting", "OK"),
+    ] {
+        client.asks(request, reply);
+    }
+}
+
+#[test]
+fn a_refill_that_0_5_0_began_ends_with_every_document() {
+    let _shared = shared();
+    for replays_offline in [false, true] {
+        let fixture = Fixture::unpack("0.5.0", "refill");
+        fixture.verify();
+        assert!(!fixture.logged("meta.index").is_empty());
+        if replays_offline {
+            done(&["recover", "--force-new-cluster", &fixture.path("node0")]);
+        }
+        let mut node = fixture.node("node0", "redb");
+        node.start();
+        check_indexes(&node);
+        for request in ["FT.INFO refilled", "FT.INFO waiting"] {
+            until("the index has the second format", || {
+                shown(&node.client().run(request)).contains("index_format 2")
+            });
+        }
+        check_indexes(&node);
+        // The first format counted a null as missing, and found 299.
+        node.client().asks(
+            "FT.SEARCH refilled ismissing(@none) LIMIT 0 0 DIALECT 2",
+            "[1]",
+        );
+    }
+}
