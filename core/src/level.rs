@@ -4,7 +4,7 @@
 //! behaviour below it. A released level is frozen, and all changes of one release share one level.
 
 /// The newest feature level that this version supports.
-pub const FEATURE_LEVEL: u16 = 11;
+pub const FEATURE_LEVEL: u16 = 12;
 
 /// The feature level of version 0.1.0, which every member supports.
 pub const FIRST_LEVEL: u16 = 1;
@@ -52,6 +52,9 @@ pub const DOCUMENTS_LEVEL: u16 = 10;
 /// Apply counts the work of all commands, and defers them past a bound.
 pub const WORK_LEVEL: u16 = 11;
 
+/// Search indexes have their second format, and JSON paths and imports follow Redis more closely.
+pub const SEARCH_LEVEL: u16 = 11;
+
 /// A release of Redis whose behaviour kvd follows.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Redis {
@@ -81,6 +84,3 @@ impl Redis {
         }
     }
 }
-
-/// Search indexes have their second format, and JSON paths and imports follow Redis more closely.
-pub const SEARCH_LEVEL: u16 = 11;
