@@ -10,6 +10,8 @@ use crate::resp::Reply;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Denial<'a> {
     Command(&'static str),
+    /// A command that is allowed, and the option that makes it `@dangerous`.
+    DangerousOption(&'static str, &'static str),
     /// With its position among the arguments.
     Key(usize, &'a [u8]),
     Channel(usize, &'a [u8]),
@@ -19,7 +21,9 @@ impl<'a> Denial<'a> {
     /// The reason and the object, as ACL LOG names them.
     pub fn parts(self) -> (&'static str, &'a [u8]) {
         match self {
-            Denial::Command(name) => ("command", name.as_bytes()),
+            Denial::Command(name) | Denial::DangerousOption(name, _) => {
+                ("command", name.as_bytes())
+            }
             Denial::Key(_, key) => ("key", key),
             Denial::Channel(_, channel) => ("channel", channel),
         }
@@ -30,7 +34,9 @@ impl<'a> Denial<'a> {
             return Reply::error(format!("NOPERM {}", self.summary(user)));
         }
         let action = match self {
-            Denial::Command(name) => format!("run the '{name}' command"),
+            Denial::Command(name) | Denial::DangerousOption(name, _) => {
+                format!("run the '{name}' command{}", self.qualifier())
+            }
             _ => format!("access one of the {}s used as arguments", self.parts().0),
         };
         Reply::error(format!("NOPERM this user has no permissions to {action}"))
@@ -38,7 +44,7 @@ impl<'a> Denial<'a> {
 
     pub fn error_at_exec(self) -> Reply {
         let action = match self {
-            Denial::Command(_) => "execute the command or subcommand",
+            Denial::Command(_) | Denial::DangerousOption(..) => "execute the command or subcommand",
             Denial::Key(..) => "touch the specified keys",
             Denial::Channel(..) => "access one of the channels used as arguments",
         };
@@ -54,7 +60,7 @@ impl<'a> Denial<'a> {
             return Reply::error(format!("ERR ACL failure in script: {}", self.summary(user)));
         }
         let action = match self {
-            Denial::Command(_) => "run this command or subcommand",
+            Denial::Command(_) | Denial::DangerousOption(..) => "run this command or subcommand",
             Denial::Key(..) => "access at least one of the keys mentioned in the command arguments",
             Denial::Channel(..) => "publish to the channel mentioned in the command",
         };
@@ -64,18 +70,27 @@ impl<'a> Denial<'a> {
     /// Redis 7.4's text, which names no key or channel.
     fn summary(self, user: &[u8]) -> String {
         match self {
-            Denial::Command(name) => format!(
-                "User {} has no permissions to run the '{name}' command",
-                quoted(user)
+            Denial::Command(name) | Denial::DangerousOption(name, _) => format!(
+                "User {} has no permissions to run the '{name}' command{}",
+                quoted(user),
+                self.qualifier()
             ),
             _ => format!("No permissions to access a {}", self.parts().0),
+        }
+    }
+
+    /// What follows the command in a message if only an option is denied.
+    fn qualifier(self) -> String {
+        match self {
+            Denial::DangerousOption(_, option) => format!(" with {option}, which is @dangerous"),
+            _ => String::new(),
         }
     }
 
     /// The reply of ACL DRYRUN.
     pub(super) fn explanation(self, user: &[u8], redis: Redis) -> Reply {
         let (reason, object) = self.parts();
-        let verb = if matches!(self, Denial::Command(_)) {
+        let verb = if matches!(self, Denial::Command(_) | Denial::DangerousOption(..)) {
             "run"
         } else {
             "access"
@@ -92,6 +107,7 @@ impl<'a> Denial<'a> {
                 object,
                 b"' ",
                 reason.as_bytes(),
+                self.qualifier().as_bytes(),
             ]
             .concat(),
         )

@@ -101,7 +101,7 @@ impl Selector {
             return Err(Denial::Command(spec.name));
         }
         if deletes_documents(spec, args) && !self.commands.allows_if_dangerous(spec, args[1]) {
-            return Err(Denial::Command(spec.name));
+            return Err(Denial::DangerousOption(spec.name, "DD"));
         }
         if !self.all_keys
             && let Some((at, _)) = spec

@@ -12,7 +12,7 @@ use crate::command::replicated::acl::User;
 use crate::command::test_client::{TestClient, words};
 use crate::command::{Call, lookup, run_write};
 use crate::keyspace::Databases;
-use crate::level::SEARCH_LEVEL;
+use crate::level::{Redis, SEARCH_LEVEL};
 use crate::resp::Reply;
 use crate::search;
 
@@ -420,6 +420,26 @@ fn only_a_drop_with_its_documents_is_dangerous() {
             "{rules}"
         );
         assert_eq!(allows("FT._DROPINDEXIFX i DD"), rules == "+@search");
+    }
+}
+
+#[test]
+fn a_refusal_names_dd_if_the_drop_is_allowed_without_it() {
+    let args = words("FT.DROPINDEX i dd");
+    for (rules, end) in [
+        ("on ~* +@all -@dangerous", " with DD, which is @dangerous"),
+        ("on ~* +@read", ""),
+    ] {
+        let denial = User::with_rules(&words(rules))
+            .check(lookup(&args).unwrap(), &args)
+            .unwrap_err();
+        assert_eq!(
+            denial.error(b"app", Redis::NEWEST),
+            Reply::error(format!(
+                "NOPERM User app has no permissions to run the 'ft.dropindex' command{end}"
+            ))
+        );
+        assert_eq!(denial.parts(), ("command", &b"ft.dropindex"[..]));
     }
 }
 
