@@ -43,6 +43,15 @@ struct Form {
     scores_as: [bool; SCORED_TERMS],
 }
 
+/// A stored term that a pattern stands for. It is far smaller than a [`Form`], since there may be millions.
+struct Expansion {
+    field: usize,
+    /// Its place in a buffer of all the words.
+    word: Range<u32>,
+    /// The ranks of its postings.
+    ranks: Range<u64>,
+}
+
 impl Form {
     #[inline(always)]
     fn frequency(&self, number: u64, format: Format) -> Option<f64> {
@@ -213,33 +222,76 @@ impl<'s> Searcher<'s> {
         Ok(Box::new(Term::new(self, forms)?))
     }
 
+    /// The union of the words or tags that `pattern` stands for. Each scores as it does alone, unstemmed.
     fn expanded(&'s self, fields: &[usize], pattern: &Pattern) -> Found<AnyMatcher<'s>> {
-        let (mut operands, mut rare) = (Vec::<AnyMatcher<'s>>::new(), Vec::new());
-        for &field in fields {
-            self.expand(field, pattern, &mut |term, ranks| {
-                let mut term = Term::unscored(self, vec![self.form(field, term, ranks, false)]);
-                term.rarities[0] = self
-                    .scoring
-                    .map_or(0.0, |scoring| scoring.rarity(term.estimate()));
-                if term.estimate() >= RARE_POSTINGS {
-                    operands.push(Box::new(term));
-                    return self.budget.keep(RARE_POSTINGS as usize * size_of::<Part>());
-                }
-                let mut number = term.seek(1)?;
-                while let Some(frequency) = term.forms[0].frequency(number, self.schema.format) {
-                    self.budget.push(
-                        &mut rare,
-                        (number, [term.rarities[0] as f32, frequency as f32]),
-                    )?;
-                    number = term.seek(number + 1)?;
-                }
-                Ok(())
-            })?;
-        }
+        let mut operands = Vec::<AnyMatcher<'s>>::new();
+        let mut rare = Vec::new();
+        self.for_each_word(fields, pattern, |forms| {
+            let mut term = Term::new(self, forms)?;
+            if term.estimate() >= RARE_POSTINGS {
+                let bytes = term.forms.len() * RARE_POSTINGS as usize * size_of::<Part>();
+                operands.push(Box::new(term));
+                return self.budget.keep(bytes);
+            }
+            let mut number = term.seek(1)?;
+            while number != END {
+                let frequency: f64 = term
+                    .forms
+                    .iter()
+                    .filter_map(|form| form.frequency(number, self.schema.format))
+                    .sum();
+                self.budget.push(
+                    &mut rare,
+                    (number, [term.rarities[0] as f32, frequency as f32]),
+                )?;
+                number = term.seek(number + 1)?;
+            }
+            Ok(())
+        })?;
         self.budget.keep(size_of_val(&rare[..]))?;
         rare.sort_by_key(|(number, _)| Reverse(*number));
         operands.push(Box::new(RareTerms(self, rare)));
         Ok(Union::boxed(self, operands))
+    }
+
+    /// Visits the forms that `pattern` stands for. In a query with scores, those of one word come together.
+    fn for_each_word(
+        &self,
+        fields: &[usize],
+        pattern: &Pattern,
+        mut visit: impl FnMut(Vec<Form>) -> Found<()>,
+    ) -> Found<()> {
+        let needs_grouping = self.scoring.is_some() && fields.len() > 1;
+        let mut expansions = Vec::new();
+        let mut words = Vec::new();
+        for &field in fields {
+            self.expand(field, pattern, &mut |term, ranks| {
+                if !needs_grouping {
+                    return visit(vec![self.form(field, term, ranks, false)]);
+                }
+                let start = words.len() as u32;
+                words.extend_from_slice(&terms::word_of(term));
+                expansions.push(Expansion {
+                    field,
+                    word: start..words.len() as u32,
+                    ranks,
+                });
+                self.budget
+                    .allow(words.len() + size_of_val(&expansions[..]))
+            })?;
+        }
+        let word_of =
+            |Expansion { word, .. }: &Expansion| &words[word.start as usize..word.end as usize];
+        expansions.sort_unstable_by_key(|expansion| (word_of(expansion), expansion.field));
+        for of_word in expansions.chunk_by(|left, right| word_of(left) == word_of(right)) {
+            self.budget.spend(ROWS_PER_TERM * of_word.len())?;
+            let forms = of_word.iter().map(|expansion| {
+                let term = terms::of_word(expansion.field, word_of(expansion));
+                self.form(expansion.field, &term, expansion.ranks.clone(), false)
+            });
+            visit(forms.collect())?;
+        }
+        Ok(())
     }
 
     pub(super) fn missing(&'s self, field: usize) -> Found<AnyMatcher<'s>> {

@@ -2,6 +2,7 @@
 
 mod formats;
 mod model;
+mod patterns;
 mod vectors;
 
 use std::cell::Cell;
