@@ -212,12 +212,21 @@ impl Block<'_> {
 }
 
 impl Estimator {
-    /// A slot's estimate is rarely too high by more than this.
-    pub(super) fn margin(&self, Block(block): Block<'_>, slot: usize) -> f32 {
-        f32::from_le_bytes(block[SCALES_AT..].as_chunks().0[slot]) * self.margin_per_scale
+    /// Each of a block's `estimates` less its margin of error. A vector with huge numbers has no estimate,
+    /// so its floor is minus infinity.
+    pub(super) fn floors(&self, Block(block): Block<'_>, estimates: &[f32; SLOTS]) -> [f32; SLOTS] {
+        let scales = block[SCALES_AT..SIGNS_AT].as_chunks().0;
+        std::array::from_fn(|slot| {
+            let floor = estimates[slot] - f32::from_le_bytes(scales[slot]) * self.margin_per_scale;
+            if floor.is_finite() {
+                floor
+            } else {
+                f32::NEG_INFINITY
+            }
+        })
     }
 
-    /// A vector whose estimate less its margin is higher is very probably farther than `distance`.
+    /// A vector whose floor is higher is very probably farther than `distance`.
     pub(super) fn bound(&self, distance: f64) -> f64 {
         self.unit[0] * distance + self.unit[1]
     }
@@ -309,9 +318,9 @@ mod tests {
                 .iter()
                 .filter(|vector| {
                     coder.set(&mut block, 0, Some(vector));
-                    f64::from(
-                        estimator.estimate(Block(&block))[0] - estimator.margin(Block(&block), 0),
-                    ) > estimator.bound(distance.to(vector))
+                    let estimates = estimator.estimate(Block(&block));
+                    f64::from(estimator.floors(Block(&block), &estimates)[0])
+                        > estimator.bound(distance.to(vector))
                 })
                 .count();
             assert!(

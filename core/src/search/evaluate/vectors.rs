@@ -1,6 +1,11 @@
 //! The clauses of a query that measure distances. They measure every candidate, unless a KNN clause may
-//! choose some by their codes.
+//! rule some out by their codes.
+//!
+//! That takes two passes. The first measures the vectors with the lowest estimates, which shows how near a
+//! neighbour must be. The second measures every other vector that could be so near. Between them a query
+//! holds one number for each block of codes, however many vectors are in doubt.
 
+use std::collections::BTreeSet;
 use std::hint::black_box;
 use std::sync::Once;
 use std::time::Duration;
@@ -9,7 +14,7 @@ use super::matcher::{AnyMatcher, Deferred, Found};
 use super::{Budget, Hit, Matches, Searcher};
 use crate::keyspace::collection::Row;
 use crate::search::arguments::parse_count;
-use crate::search::codes::{Block, Estimator, SLOTS, has_codes};
+use crate::search::codes::{Block, Coder, SLOTS, has_codes};
 use crate::search::error::SearchError;
 use crate::search::index::{DOCUMENTS, Index, VECTORS, terms};
 use crate::search::query::{Nearest, Probe};
@@ -32,19 +37,22 @@ const VECTORS_PER_TEST: u64 = 8;
 const RANKED_MIN: usize = 200;
 const RANKED_PER_NEIGHBOUR: usize = 10;
 
+/// The candidates of this many blocks of codes are measured together.
+const BLOCKS_PER_BATCH: usize = 256;
+
 /// An exact scan that takes longer names the setting, once.
 const SLOW_SCAN: Duration = Duration::from_millis(50);
 static ADVICE: Once = Once::new();
 
 /// Keeps the hits with the lowest scores. Ties go to the older document.
-struct Lowest<T> {
+struct Lowest {
     count: usize,
-    hits: Vec<(Hit, T)>,
+    hits: Vec<Hit>,
     /// No higher score is among them.
     bound: f64,
 }
 
-impl<T> Lowest<T> {
+impl Lowest {
     fn new(count: usize, bound: f64) -> Self {
         Lowest {
             count,
@@ -53,54 +61,70 @@ impl<T> Lowest<T> {
         }
     }
 
-    fn offer(&mut self, hit: Hit, detail: T, budget: &Budget<'_>) -> Found<()> {
+    fn offer(&mut self, hit: Hit, budget: &Budget<'_>) -> Found<()> {
         if self.hits.len() / 2 > self.count {
             self.trim();
         }
         if hit.score <= self.bound {
-            budget.push(&mut self.hits, (hit, detail))?;
+            budget.push(&mut self.hits, hit)?;
         }
         Ok(())
     }
 
     fn trim(&mut self) {
         // A document with several vectors takes one place.
-        self.hits.sort_unstable_by(|(left, _), (right, _)| {
+        self.hits.sort_unstable_by(|left, right| {
             left.number
                 .cmp(&right.number)
                 .then(left.score.total_cmp(&right.score))
         });
-        self.hits.dedup_by_key(|(hit, _)| hit.number);
+        self.hits.dedup_by_key(|hit| hit.number);
         if self.hits.len() > self.count {
-            let order = |(left, _): &(Hit, T), (right, _): &(Hit, T)| {
+            let order = |left: &Hit, right: &Hit| {
                 left.score
                     .total_cmp(&right.score)
                     .then(left.number.cmp(&right.number))
             };
-            let (_, (next, _), _) = self.hits.select_nth_unstable_by(self.count, order);
+            let (_, next, _) = self.hits.select_nth_unstable_by(self.count, order);
             self.bound = next.score;
             self.hits.truncate(self.count);
         }
     }
 
-    fn finish(mut self) -> Vec<(Hit, T)> {
+    /// The hits in the order of their numbers.
+    fn finish(mut self) -> Vec<Hit> {
         self.trim();
+        self.hits.sort_unstable_by_key(|hit| hit.number);
         self.hits
     }
 }
 
-fn by_number<T>(hits: Vec<(Hit, T)>) -> Vec<Hit> {
-    let mut hits = Vec::from_iter(hits.into_iter().map(|(hit, _)| hit));
-    hits.sort_unstable_by_key(|hit| hit.number);
-    hits
+/// The candidates in a block of codes, and the lowest of their floors.
+struct BlockFloor {
+    block: u64,
+    slots: u32,
+    floor: f32,
 }
 
-/// Documents with their estimates as scores, and the margins of those.
-struct Candidates {
-    likely: Vec<(Hit, f32)>,
-    /// Each is measured only if it could still be among the nearest. Most of them would be read from the disk.
-    others: Vec<(Hit, f32)>,
-    estimator: Estimator,
+/// One entry for each block, in order. Documents with several vectors have given their block several.
+fn merged(mut blocks: Vec<BlockFloor>) -> Vec<BlockFloor> {
+    blocks.sort_unstable_by_key(|block| block.block);
+    blocks.dedup_by(|next, kept| {
+        let is_same = next.block == kept.block;
+        if is_same {
+            kept.slots |= next.slots;
+            kept.floor = kept.floor.min(next.floor);
+        }
+        is_same
+    });
+    blocks
+}
+
+/// A bit for each slot whose value is at most `limit`.
+fn slots_up_to(values: &[f32; SLOTS], limit: f32) -> u32 {
+    values
+        .iter()
+        .rfold(0, |slots, value| slots << 1 | u32::from(*value <= limit))
 }
 
 /// The numbers of the documents in these slots of a block.
@@ -125,36 +149,19 @@ impl<'s> Searcher<'s> {
         };
         let among = filter.map(|filter| self.slots_of(filter)).transpose()?;
         let mut best = Lowest::new(nearest.count, f64::INFINITY);
-        let mut measure = |hits: Option<&[Hit]>| {
-            self.measure(probe, hits, |hit| best.offer(hit, (), self.budget))
-        };
-        match (self.candidates(nearest, field, among.as_deref())?, &among) {
-            (
-                Some(Candidates {
-                    likely,
-                    mut others,
-                    estimator,
-                }),
-                _,
-            ) => {
-                measure(Some(&by_number(likely)))?;
-                best.trim();
-                others.retain(|(hit, margin)| {
-                    hit.score - f64::from(*margin) <= estimator.bound(best.bound)
-                });
-                self.measure(probe, Some(&by_number(others)), |hit| {
-                    best.offer(hit, (), self.budget)
-                })?;
+        if let Some((coder, count)) = self.approximation(nearest, field, among.as_deref())? {
+            self.measure_by_codes(probe, &coder, count, among.as_deref(), &mut best)?;
+        } else if let Some(among) = among {
+            for blocks in among.chunks(BLOCKS_PER_BATCH) {
+                let hits: Vec<Hit> = blocks
+                    .iter()
+                    .flat_map(|&(block, slots)| numbers_in(block, slots))
+                    .map(Hit::of)
+                    .collect();
+                self.measure(probe, Some(&hits), |hit| best.offer(hit, self.budget))?;
             }
-            (None, None) => measure(None)?,
-            (None, Some(among)) => {
-                for blocks in among.chunks(256) {
-                    let numbers = blocks
-                        .iter()
-                        .flat_map(|&(block, slots)| numbers_in(block, slots));
-                    measure(Some(&numbers.map(Hit::of).collect::<Vec<_>>()))?;
-                }
-            }
+        } else {
+            self.measure(probe, None, |hit| best.offer(hit, self.budget))?;
         }
         if !self.budget.approximates
             && has_codes(field, Format::Second)
@@ -166,7 +173,7 @@ impl<'s> Searcher<'s> {
                 )
             });
         }
-        self.name_distances(probe, &by_number(best.finish()))
+        self.name_distances(probe, &best.finish())
     }
 
     /// The matches as blocks of codes, each with a bit for every match.
@@ -182,13 +189,13 @@ impl<'s> Searcher<'s> {
         Ok(blocks)
     }
 
-    /// The documents that are nearest by their codes; `None` if all have to be measured.
-    fn candidates(
+    /// The field's coder, and how many documents the first pass measures. `None` if all have to be measured.
+    fn approximation<'f>(
         &self,
         nearest: &Nearest,
-        field: &VectorField,
+        field: &'f VectorField,
         among: Option<&[(u64, u32)]>,
-    ) -> Found<Option<Candidates>> {
+    ) -> Found<Option<(Coder<'f>, usize)>> {
         let probe = &nearest.probe;
         let coder = (self.budget.approximates && has_codes(field, self.schema.format))
             .then(|| self.index.coder(probe.field, field));
@@ -213,49 +220,119 @@ impl<'s> Searcher<'s> {
             .ef_runtime
             .or_else(|| parse_count(&of_field?.1))
             .unwrap_or(0);
-        let count_min = RANKED_MIN
+        let count = RANKED_MIN
             .max(asked)
             .max(nearest.count.saturating_mul(RANKED_PER_NEIGHBOUR));
-        let count = count_min.max(total.isqrt());
-        if total <= count {
-            return Ok(None);
-        }
-        let (estimator, bytes) = (coder.estimator(&probe.vector), coder.block_bytes());
-        let (mut best, mut rest) = (
-            Lowest::new(count, f32::MAX.into()),
-            among.unwrap_or_default(),
-        );
-        let mut estimate = |block: u64, codes: &[u8], wanted: u32| {
-            let (estimates, bound) = (estimator.estimate(Block(codes)), best.bound as f32);
-            let near = estimates
-                .iter()
-                .rfold(0, |near, it| near << 1 | u32::from(*it <= bound));
-            let slots = near & Block(codes).used() & wanted;
-            for number in
-                numbers_in(block, slots).filter(|number| self.is_live(*number, probe.field))
-            {
-                best.offer(
-                    Hit {
-                        number,
-                        score: estimates[number as usize % SLOTS].into(),
-                    },
-                    estimator.margin(Block(codes), number as usize % SLOTS),
-                    self.budget,
-                )?;
+        Ok((total > count).then_some((coder, count)))
+    }
+
+    /// Offers `best` the `count` documents with the lowest estimates, and all that their codes cannot rule out.
+    fn measure_by_codes(
+        &self,
+        probe: &Probe,
+        coder: &Coder<'_>,
+        count: usize,
+        among: Option<&[(u64, u32)]>,
+        best: &mut Lowest,
+    ) -> Found<()> {
+        let estimator = coder.estimator(&probe.vector);
+        let mut likely = Lowest::new(count, f32::MAX.into());
+        let mut blocks = Vec::new();
+        self.scan_codes(probe.field, coder, among, |block, codes, slots| {
+            let estimates = estimator.estimate(codes);
+            for number in numbers_in(block, slots & slots_up_to(&estimates, likely.bound as f32)) {
+                if self.is_live(number, probe.field) {
+                    let score = estimates[number as usize % SLOTS].into();
+                    likely.offer(Hit { number, score }, self.budget)?;
+                }
             }
-            self.budget.spend(bytes / BYTES_PER_ROW)
+            let floors = estimator.floors(codes, &estimates);
+            let floor = numbers_in(0, slots)
+                .map(|slot| floors[slot as usize])
+                .fold(f32::INFINITY, f32::min);
+            self.budget.push(
+                &mut blocks,
+                BlockFloor {
+                    block,
+                    slots,
+                    floor,
+                },
+            )
+        })?;
+        let likely = likely.finish();
+        self.measure(probe, Some(&likely), |hit| best.offer(hit, self.budget))?;
+
+        // Similar vectors share their error. If it is beyond the margin, the measured neighbours would rule
+        // out all of them, so the limit stays above the lowest estimates too.
+        let mut estimates: Vec<f64> = likely.iter().map(|hit| hit.score).collect();
+        estimates.sort_unstable_by(f64::total_cmp);
+        let limit_min = estimates.get(best.count).copied().unwrap_or(f64::INFINITY);
+
+        for batch in merged(blocks).chunks(BLOCKS_PER_BATCH) {
+            best.trim();
+            let limit = estimator.bound(best.bound).max(limit_min) as f32;
+            let in_doubt: Vec<(u64, u32)> = batch
+                .iter()
+                .filter(|block| block.floor <= limit)
+                .map(|block| (block.block, block.slots))
+                .collect();
+            if in_doubt.is_empty() {
+                continue;
+            }
+            let mut numbers = BTreeSet::new();
+            self.scan_codes(
+                probe.field,
+                coder,
+                Some(&in_doubt),
+                |block, codes, slots| {
+                    let floors = estimator.floors(codes, &estimator.estimate(codes));
+                    numbers.extend(numbers_in(block, slots & slots_up_to(&floors, limit)));
+                    Ok(())
+                },
+            )?;
+            let others: Vec<Hit> = numbers
+                .into_iter()
+                .filter(|number| {
+                    likely
+                        .binary_search_by_key(number, |hit| hit.number)
+                        .is_err()
+                })
+                .map(Hit::of)
+                .collect();
+            self.measure(probe, Some(&others), |hit| best.offer(hit, self.budget))?;
+        }
+        Ok(())
+    }
+
+    /// Visits the blocks of `among`, or all, each with its number and the slots of its candidates. A number
+    /// comes again for each further vector of a document.
+    fn scan_codes(
+        &self,
+        field: usize,
+        coder: &Coder<'_>,
+        among: Option<&[(u64, u32)]>,
+        mut visit: impl FnMut(u64, Block<'_>, u32) -> Found<()>,
+    ) -> Found<()> {
+        let bytes = coder.block_bytes();
+        let mut rest = among.unwrap_or_default();
+        let mut visit_block = |block: u64, codes: &[u8], wanted: u32| {
+            self.budget.spend(bytes / BYTES_PER_ROW)?;
+            match Block(codes).used() & wanted {
+                0 => Ok(()),
+                slots => visit(block, Block(codes), slots),
+            }
         };
         let per_row = coder.blocks_per_row();
-        let mut estimate_row = |row: u64, codes: &[u8]| {
+        let mut visit_row = |row: u64, codes: &[u8]| {
             while rest.first().is_some_and(|next| next.0 < row * per_row) {
                 rest = &rest[1..];
             }
             let mut matches = rest.iter().peekable();
             for (block, codes) in (row * per_row..).zip(codes.chunks(bytes)) {
                 if among.is_none() {
-                    estimate(block, codes, u32::MAX)?;
+                    visit_block(block, codes, u32::MAX)?;
                 } else if let Some((_, slots)) = matches.next_if(|next| next.0 == block) {
-                    estimate(block, codes, *slots)?;
+                    visit_block(block, codes, *slots)?;
                 }
             }
             Ok(())
@@ -264,19 +341,10 @@ impl<'s> Searcher<'s> {
         rows.iter_mut().for_each(Vec::dedup);
         let mut waiting = Waiting::default();
         self.index
-            .code_rows(probe.field, rows.as_deref(), |number, row| {
-                waiting.add(number, row, coder.row_bytes(), &mut estimate_row)
+            .code_rows(field, rows.as_deref(), |number, row| {
+                waiting.add(number, row, coder.row_bytes(), &mut visit_row)
             })?;
-        waiting.drain(&mut estimate_row)?;
-        let mut likely = best.finish();
-        likely.sort_by(|(left, _), (right, _)| left.score.total_cmp(&right.score));
-        let others = likely.split_off(count_min.min(likely.len()));
-        // A vector with huge numbers has no estimate.
-        Ok((likely.len() >= nearest.count).then_some(Candidates {
-            likely,
-            others,
-            estimator,
-        }))
+        waiting.drain(&mut visit_row)
     }
 
     pub(super) fn within(&'s self, probe: &'s Probe, radius: f64) -> AnyMatcher<'s> {

@@ -113,3 +113,48 @@ fn an_outlier_placeholders_and_similar_vectors_of_one_document_spoil_no_answer()
         [false, true].map(|it| nearest(&mut client, "*=>[KNN 10 @v $q]", &probe, it).0);
     assert_eq!((approximate.len(), approximate), (10, exact));
 }
+
+#[test]
+fn neighbours_are_found_among_vectors_that_their_codes_cannot_tell_apart() {
+    let mut client = client();
+    let mut random = StdRng::seed_from_u64(3);
+    let mut around = |centre: [f32; 64], spread: f32| {
+        centre.map(|number| number + random.random_range(-spread..spread))
+    };
+    let packed = |numbers: [f32; 64]| numbers.map(f32::to_le_bytes).concat();
+    let metrics = ["L2", "COSINE", "IP"];
+    let fields = metrics.map(|metric| {
+        format!("v AS {metric} VECTOR HNSW 6 TYPE FLOAT32 DIM 64 DISTANCE_METRIC {metric}")
+    });
+    client.ok(&format!("FT.CREATE i SCHEMA t TAG {}", fields.join(" ")));
+    client.settle();
+    let template = around([0.0; _], 1.0);
+    for number in 0..1500 {
+        let vector = if number < 300 {
+            around([0.0; _], 1.0)
+        } else {
+            around(template, 0.01)
+        };
+        let line = format!("HSET d:{number} t t{} v", number % 3);
+        client.run_args(&[&words(&line)[..], &[&packed(vector)]].concat());
+    }
+    for metric in metrics {
+        for filter in ["*", "(-@t:{t1})"] {
+            let query = format!("{filter}=>[KNN 10 @{metric} $q]");
+            let mut found = 0;
+            for spread in [0.01, 0.01, 0.3, 1.0] {
+                let probe = packed(around(template, spread));
+                let (exact, _) = nearest(&mut client, &query, &probe, false);
+                let (approximate, _) = nearest(&mut client, &query, &probe, true);
+                found += approximate.iter().filter(|key| exact.contains(key)).count();
+            }
+            assert!(found >= 38, "{query}: {found} of 40");
+        }
+        // The codes still spare a query about something else from measuring them.
+        let query = format!("*=>[KNN 10 @{metric} $q]");
+        let probe = packed(template.map(|number| -number));
+        let (_, all_bytes) = nearest(&mut client, &query, &probe, false);
+        let (_, bytes) = nearest(&mut client, &query, &probe, true);
+        assert!(2 * bytes < all_bytes, "{query}: {bytes} of {all_bytes}");
+    }
+}
