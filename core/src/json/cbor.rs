@@ -2,8 +2,16 @@
 
 use ciborium_ll::{Decoder, Header, simple};
 
+use super::narrow;
 use super::{DEPTH_MAX, Excess, TEXT_BYTES_MAX, Value};
+use crate::level::NARROW_FLOATS_LEVEL;
 use crate::work::Work;
+
+/// Redis's own tag for little-endian bfloat16, which the RFC lacks.
+const BFLOAT16_TAG: u64 = 65536;
+
+/// The RFC's tag for little-endian FP16, whose elements have the same size and order.
+const FLOAT16_TAG: u64 = 84;
 
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum CborError {
@@ -18,10 +26,11 @@ pub(crate) enum CborError {
 type Result<T = ()> = std::result::Result<T, CborError>;
 
 /// The text may still have too many values, or a name twice.
-pub(crate) fn to_text(cbor: &[u8]) -> Result<Vec<u8>> {
+pub(crate) fn to_text(cbor: &[u8], level: u16) -> Result<Vec<u8>> {
     Work::Parsed.count(cbor.len());
     let mut reader = Transcoder {
         rest: cbor,
+        level,
         text: Vec::new(),
     };
     let header = reader.header()?;
@@ -35,6 +44,7 @@ pub(crate) fn to_text(cbor: &[u8]) -> Result<Vec<u8>> {
 
 struct Transcoder<'a> {
     rest: &'a [u8],
+    level: u16,
     text: Vec<u8>,
 }
 
@@ -103,11 +113,14 @@ impl<'a> Transcoder<'a> {
 
     /// The low bits of the tag are: float, signed, little-endian, and two for the size.
     fn typed_array(&mut self, tag: u64) -> Result {
-        let (64..=82 | 84..=86, Header::Bytes(Some(len))) = (tag, self.header()?) else {
+        let follows_redis = self.level >= NARROW_FLOATS_LEVEL;
+        let is_bfloat16 = follows_redis && tag == BFLOAT16_TAG;
+        let layout = if is_bfloat16 { FLOAT16_TAG } else { tag };
+        let (64..=82 | 84..=86, Header::Bytes(Some(len))) = (layout, self.header()?) else {
             return Err(CborError::Tag(tag));
         };
-        let [is_float, is_signed, is_little] = [16, 8, 4].map(|bit| tag & bit != 0);
-        let size = 1_usize << ((tag & 3) + u64::from(is_float));
+        let [is_float, is_signed, is_little] = [16, 8, 4].map(|bit| layout & bit != 0);
+        let size = 1_usize << ((layout & 3) + u64::from(is_float));
         if !len.is_multiple_of(size) {
             return Err(CborError::Malformed);
         }
@@ -123,11 +136,16 @@ impl<'a> Transcoder<'a> {
             let header = match (is_float, size) {
                 (false, _) if is_signed && bits > ones / 2 => Header::Negative(bits ^ ones),
                 (false, _) => Header::Positive(bits),
-                (true, 2) => Transcoder {
-                    rest: &[0xf9, (bits >> 8) as u8, bits as u8],
-                    text: Vec::new(),
+                (true, 2) if is_bfloat16 => {
+                    Header::Float(narrow::shown_half(bits as u16, narrow::bfloat16))
                 }
-                .header()?,
+                (true, 2) if follows_redis => {
+                    Header::Float(narrow::shown_half(bits as u16, narrow::float16))
+                }
+                (true, 4) if follows_redis => {
+                    Header::Float(narrow::shown_single(f32::from_bits(bits as u32)))
+                }
+                (true, 2) => Header::Float(narrow::float16(bits as u16)),
                 // Its shortest digits are those that the client wrote.
                 (true, 4) => Header::Float(
                     f32::from_bits(bits as u32)
@@ -148,6 +166,10 @@ impl<'a> Transcoder<'a> {
 mod tests {
     use super::*;
 
+    fn to_text(cbor: &[u8]) -> Result<Vec<u8>> {
+        super::to_text(cbor, NARROW_FLOATS_LEVEL)
+    }
+
     #[test]
     fn values_and_typed_arrays_become_text_and_no_part_of_them_does() {
         for (cbor, text) in [
@@ -158,6 +180,7 @@ mod tests {
             (b"\xd8\x4d\x44\xfe\xff\x00\x01", "[-2,256]"),
             (b"\xd8\x55\x44\xcd\xcc\xcc\x3d", "[0.1]"),
             (b"\xd8\x50\x42\x3c\x00", "[1.0]"),
+            (b"\xda\0\x01\0\0\x42\x80\x3f", "[1.0]"),
         ] {
             assert_eq!(to_text(cbor).unwrap(), text.as_bytes());
             assert!((0..cbor.len()).all(|len| to_text(&cbor[..len]).is_err()));

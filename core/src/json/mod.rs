@@ -6,6 +6,7 @@
 pub(crate) mod cbor;
 mod compact;
 mod edit;
+mod narrow;
 pub(crate) mod outline;
 mod path;
 mod read;

@@ -8,7 +8,7 @@ use super::format::{ARRAY, MODULE, OPAQUE_MODULE, VALKEY_VERSION};
 use super::load::{check_name, stored_bytes};
 use super::{Encoding, Error, Input, Item, Result, STRING, decode, document};
 use crate::keyspace::{Kind, Limits};
-use crate::level::DOCUMENTS_LEVEL;
+use crate::level::{DOCUMENTS_LEVEL, FEATURE_LEVEL};
 
 /// By how much one item or transaction of an import may exceed the limit on values. The rest of the
 /// room in a log entry is for the batch around it.
@@ -65,8 +65,9 @@ impl<'r> Value<'r> {
                     let module = module_name(id);
                     return Ok(Some(format!("the module type {module} is not supported")));
                 }
-                // Both the text and its digest are then those that the cluster will have.
-                match document::decode(id, &document::read_text(input)?) {
+                // Both the text and its digest are then those that the cluster will have. It receives
+                // only the text, so its own level does not matter.
+                match document::decode(id, &document::read_text(input)?, FEATURE_LEVEL) {
                     _ if has_skipped.get() => {}
                     Ok(text) if text.len() as u64 > limit => misfit = Some(too_long("a value")),
                     Ok(text) => visit(Kind::Json, Item::Element(&text))?,
