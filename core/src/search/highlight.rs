@@ -1,7 +1,7 @@
 //! HIGHLIGHT and SUMMARIZE: marks a query's words in a text, and cuts out the fragments around them.
 
 use std::cmp::Reverse;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 use bytes::Bytes;
@@ -11,7 +11,7 @@ use super::error::SearchError;
 use super::evaluate::Searcher;
 use super::query::{Node, Pattern, Query};
 use super::request::RETURNED_MAX;
-use super::schema::FieldKind;
+use super::schema::{Field, FieldKind};
 use super::text;
 use crate::allowance;
 use crate::resp::Reply;
@@ -21,12 +21,19 @@ const ROWS_PER_WORD: usize = 32;
 
 #[derive(Debug, Clone, Default, PartialEq)]
 pub(crate) struct Highlighting {
-    tags: Option<(FieldNames, [Bytes; 2])>,
-    fragments: Option<(FieldNames, Fragments)>,
+    tags: Clauses<[Bytes; 2]>,
+    fragments: Clauses<Fragments>,
 }
 
-/// Without names, it stands for all TEXT fields.
-type FieldNames = BTreeSet<Bytes>;
+/// The options of a request's HIGHLIGHT clauses, or of its SUMMARIZE clauses. A field takes the last
+/// clause that names it, or else the last that names none.
+#[derive(Debug, Clone, Default, PartialEq)]
+struct Clauses<T> {
+    count: usize,
+    all_fields: Option<T>,
+    /// Includes the clause's position, which decides between a field's name and its identifier.
+    by_name: BTreeMap<Bytes, (usize, T)>,
+}
 
 #[derive(Debug, Clone, PartialEq)]
 struct Fragments {
@@ -40,7 +47,7 @@ type Word = (Range<usize>, bool);
 
 impl Highlighting {
     pub(super) fn is_asked_for(&self) -> bool {
-        self.tags.is_some() || self.fragments.is_some()
+        self.tags.count > 0 || self.fragments.count > 0
     }
 
     pub(super) fn parse_highlight(&mut self, args: &mut Arguments<'_>) -> Result<(), Reply> {
@@ -48,17 +55,12 @@ impl Highlighting {
         if args.accept("TAGS") {
             tags = [args.value("TAGS")?, args.value("TAGS")?];
         }
-        self.tags = Some((fields, tags.map(Bytes::copy_from_slice)));
-        Ok(())
+        self.tags.add(fields, tags.map(Bytes::copy_from_slice))
     }
 
     pub(super) fn parse_summarize(&mut self, args: &mut Arguments<'_>) -> Result<(), Reply> {
-        let defaults = Fragments {
-            count: 3,
-            words: 20,
-            separator: "... ".into(),
-        };
-        let (_, fragments) = self.fragments.insert((field_names(args)?, defaults));
+        let fields = field_names(args)?;
+        let mut fragments = Fragments::default();
         loop {
             if args.accept("FRAGS") {
                 fragments.count = args.count("FRAGS")?;
@@ -67,7 +69,7 @@ impl Highlighting {
             } else if args.accept("SEPARATOR") {
                 fragments.separator = Bytes::copy_from_slice(args.value("SEPARATOR")?);
             } else {
-                return Ok(());
+                return self.fragments.add(fields, fragments);
             }
         }
     }
@@ -92,11 +94,8 @@ impl Highlighting {
         let Some((number, field)) = found else {
             return Ok(value);
         };
-        let is_named = |names: &FieldNames| {
-            names.is_empty() || names.contains(&field.name) || names.contains(&field.identifier)
-        };
-        let tags = self.tags.as_ref().filter(|(names, _)| is_named(names));
-        let fragments = self.fragments.as_ref().filter(|(names, _)| is_named(names));
+        let tags = self.tags.get(field);
+        let fragments = self.fragments.get(field);
         if tags.is_none() && fragments.is_none() {
             return Ok(value);
         }
@@ -108,16 +107,16 @@ impl Highlighting {
             Ok::<_, SearchError>(())
         };
         let (parts, separator) = match fragments {
-            Some((_, fragments)) => fragments.choose(&words),
+            Some(fragments) => fragments.choose(&words),
             None => (vec![&words[..]], &[][..]),
         };
         for part in parts {
-            let (mut from, to) = match (fragments, part.first(), part.last()) {
-                (Some(_), Some(first), Some(last)) => (first.0.start, last.0.end),
-                _ => (0, value.len()),
-            };
+            let Range {
+                start: mut from,
+                end: to,
+            } = extent(part, &words, value.len());
             for (span, is_match) in part {
-                if let Some((_, [open, close])) = tags.filter(|_| *is_match) {
+                if let Some([open, close]) = tags.filter(|_| *is_match) {
                     [&value[from..span.start], open, &value[span.clone()], close]
                         .into_iter()
                         .try_for_each(&mut put)?;
@@ -128,6 +127,40 @@ impl Highlighting {
             put(separator)?;
         }
         Ok(out.into())
+    }
+}
+
+impl<T: Clone> Clauses<T> {
+    /// Fails if the clauses together have more than [`RETURNED_MAX`] distinct names.
+    fn add(&mut self, names: Vec<Bytes>, options: T) -> Result<(), Reply> {
+        self.count += 1;
+        if names.is_empty() {
+            self.all_fields = Some(options);
+            return Ok(());
+        }
+        for name in names {
+            self.by_name.insert(name, (self.count, options.clone()));
+        }
+        at_most(self.by_name.len(), RETURNED_MAX, "fields to highlight")
+    }
+
+    fn get(&self, field: &Field) -> Option<&T> {
+        [&field.name, &field.identifier]
+            .into_iter()
+            .filter_map(|name| self.by_name.get(name))
+            .max_by_key(|(position, _)| *position)
+            .map(|(_, options)| options)
+            .or(self.all_fields.as_ref())
+    }
+}
+
+impl Default for Fragments {
+    fn default() -> Self {
+        Fragments {
+            count: 3,
+            words: 20,
+            separator: "... ".into(),
+        }
     }
 }
 
@@ -158,7 +191,21 @@ impl Fragments {
     }
 }
 
-fn field_names(args: &mut Arguments<'_>) -> Result<FieldNames, Reply> {
+/// The bytes that show a `run` of a text's `words`. The text is cut only where words are left out, so
+/// what precedes its first word or follows its last stays with that word.
+fn extent(run: &[Word], words: &[Word], text_bytes: usize) -> Range<usize> {
+    let start = match run.first() {
+        Some((span, _)) if run.first() != words.first() => span.start,
+        _ => 0,
+    };
+    let end = match run.last() {
+        Some((span, _)) if run.last() != words.last() => span.end,
+        _ => text_bytes,
+    };
+    start..end
+}
+
+fn field_names(args: &mut Arguments<'_>) -> Result<Vec<Bytes>, Reply> {
     let names = if args.accept("FIELDS") {
         args.list("FIELDS")?
     } else {
@@ -220,4 +267,19 @@ fn words_of(
         }
     });
     result.map(|()| words)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::arguments::testing::assert_refused;
+    use super::*;
+
+    #[test]
+    fn clauses_share_one_limit_of_distinct_names() {
+        let mut clauses = Clauses::default();
+        for number in (0..RETURNED_MAX).chain(0..RETURNED_MAX) {
+            assert!(clauses.add(vec![number.to_string().into()], ()).is_ok());
+        }
+        assert_refused(clauses.add(vec!["more".into()], ()), "too many fields");
+    }
 }
