@@ -57,8 +57,6 @@ mod points {
         "wrong_refusal",
         // A write that may be in the log is proposed again.
         "sent_again",
-        // A restarted leader resumes its term without an election.
-        "leader_restored",
         // A member confirms a leader even if it has voted in a higher term.
         "unheld_barrier",
         // Scripts take effect although an entry that they were computed on did not.

@@ -39,7 +39,7 @@ pub(crate) enum Rarity {
 }
 
 /// Every bug, by name.
-pub(crate) const ALL: [(&str, Plant, Rarity); 15] = [
+pub(crate) const ALL: [(&str, Plant, Rarity); 14] = [
     ("early-sync", Plant::EarlySync, Rarity::Common),
     ("early-vote", Plant::EarlyVote, Rarity::Common),
     ("forgotten-vote", Plant::ForgottenVote, Rarity::Common),
@@ -54,11 +54,6 @@ pub(crate) const ALL: [(&str, Plant, Rarity); 15] = [
         Rarity::Rare,
     ),
     ("sent-again", Plant::Within("sent_again"), Rarity::Rare),
-    (
-        "leader-restored",
-        Plant::Within("leader_restored"),
-        Rarity::Rare,
-    ),
     (
         "unheld-barrier",
         Plant::Within("unheld_barrier"),

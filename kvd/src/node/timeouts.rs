@@ -1,12 +1,7 @@
 //! The timeouts that follow from the election timeout.
-//!
-//! openraft drops a heartbeat's reply that takes longer than its heartbeat interval, so a short
-//! interval limits the round trip between members. kvd therefore gives openraft the longest interval
-//! that it accepts, as the deadline, and triggers heartbeats at the configured interval itself.
 
 use std::time::Duration;
 
-use kvd_core::planted;
 use openraft::{Config, SnapshotPolicy};
 
 use super::error::StartError;
@@ -19,15 +14,17 @@ const APPLIES_WAITING_MAX: u64 = 1 << 18;
 /// openraft's configuration.
 pub(super) fn raft_config(settings: &Values) -> Result<Config, StartError> {
     let election_ms = settings.election_timeout.as_millis() as u64;
+    let heartbeat_ms = settings.heartbeat_interval.as_millis() as u64;
     let config = Config {
         cluster_name: "kvd".to_owned(),
-        heartbeat_interval: election_ms.saturating_sub(1),
+        // A program that embeds a node may set any interval.
+        heartbeat_interval: heartbeat_ms.min(election_ms.saturating_sub(1)).max(1),
         election_timeout_min: election_ms,
         election_timeout_max: election_ms.saturating_mul(2),
         enable_pre_vote: Some(true),
         quorum_loss_probe_interval: Some(election_ms.saturating_mul(4)),
-        // A leader that lost its unsynced tail must not continue in the same term.
-        enable_leader_restore: Some(planted!("leader_restored")),
+        // A restarted leader would campaign without a pre-vote, and could depose its successor.
+        enable_leader_restore: Some(false),
         max_payload_entries: 1024,
         purge_batch_size: 1024,
         // Raft acknowledges nothing while this queue is full, so a follower with a slow engine would

@@ -12,7 +12,7 @@ use super::types::{LogId, Member, NodeId, Proposal, StoredMembership, Vote, log_
 pub use crate::codec::{Malformed, Reader};
 
 /// A payload of the log: blank, a proposal, or a membership.
-pub type Payload = EntryPayload<Proposal, NodeId, Member>;
+pub type Payload = EntryPayload<Proposal, Membership<NodeId, Member>>;
 
 type Result<T> = std::result::Result<T, Malformed>;
 

@@ -1,24 +1,18 @@
 //! kvd's type configuration for openraft.
 
-use std::any::type_name;
 use std::fmt;
 use std::future::Future;
 use std::time::Duration;
 
 use bytes::Bytes;
 use kvd_core::resp::Reply;
-use openraft::errors::RPCError;
 use openraft::impls::{InlineBatch, TokioRuntime};
-use openraft::raft::VoteResponse;
 use openraft::raft::responder::Responder;
 use openraft::type_config::alias::LogIdOf;
 use openraft::{AsyncRuntime, OptionalSend, RaftTypeConfig};
 use tokio::time::Instant;
 
 pub use crate::data_dir::ids::NodeId;
-
-/// How long a candidate waits for a voter's disk. Other voters can begin a new election meanwhile.
-pub(crate) const VOTE_SYNC_TIME_MAX: Duration = Duration::from_secs(60);
 
 /// A log id: the leader's term and the index.
 pub type LogId = LogIdOf<TypeConfig>;
@@ -106,7 +100,9 @@ impl RaftTypeConfig for TypeConfig {
     type Term = u64;
     type LeaderId = openraft::impls::leader_id_std::LeaderId<u64, u64>;
     type Vote = openraft::impls::Vote<Self::LeaderId>;
-    type Payload = openraft::EntryPayload<Proposal, NodeId, Member>;
+    type Membership = openraft::Membership<NodeId, Member>;
+    type MembershipEdit = openraft::ChangeMembers<NodeId, Member>;
+    type Payload = openraft::EntryPayload<Proposal, Self::Membership>;
     type Entry = openraft::type_config::alias::DefaultEntryOf<Self>;
     type Responder<T>
         = ReplySlot<T>
@@ -198,12 +194,6 @@ impl AsyncRuntime for NodeRuntime {
         duration: Duration,
         future: F,
     ) -> Self::Timeout<R, F> {
-        // openraft gives a vote only the election timeout, which a voter's sync may exceed. It has
-        // no setting for that, and `R` has no `TypeId`.
-        type VoteResult = Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>>;
-        if type_name::<R>() == type_name::<VoteResult>() {
-            return TokioRuntime::timeout(duration + VOTE_SYNC_TIME_MAX, future);
-        }
         TokioRuntime::timeout(duration, future)
     }
 

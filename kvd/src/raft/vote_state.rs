@@ -35,6 +35,7 @@ struct Restraint {
     disk_waits: usize,
     until: Option<Instant>,
     is_sidelined: bool,
+    handovers: usize,
 }
 
 /// Raft waits for the disk until this is dropped.
@@ -46,6 +47,15 @@ impl Drop for DiskWait<'_> {
         let until = now + (2 * (now - self.1)).min(RESTRAINT_MAX);
         restraint.disk_waits -= 1;
         restraint.until = restraint.until.max(Some(until));
+    }
+}
+
+/// The node does not campaign until this is dropped.
+pub(crate) struct Handover<'a>(&'a Standing);
+
+impl Drop for Handover<'_> {
+    fn drop(&mut self) {
+        self.0.restraint.locked().handovers -= 1;
     }
 }
 
@@ -113,8 +123,19 @@ impl Standing {
         self.restraint.locked().is_sidelined = is_sidelined;
     }
 
+    /// Records that this leader waits for its successor. openraft lets a transfer expire after an
+    /// election timeout, and the leader would then compete with a successor that is still syncing.
+    pub(crate) fn begin_handover(&self) -> Handover<'_> {
+        self.restraint.locked().handovers += 1;
+        Handover(self)
+    }
+
     pub(crate) fn may_campaign(&self) -> bool {
-        !self.is_held_by_disk() && !self.restraint.locked().is_sidelined
+        if self.is_held_by_disk() {
+            return false;
+        }
+        let restraint = self.restraint.locked();
+        !restraint.is_sidelined && restraint.handovers == 0
     }
 }
 

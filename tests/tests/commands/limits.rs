@@ -10,7 +10,7 @@ pub(super) fn peak_memory_mib(node: &Node) -> u64 {
     memory_mib(node, "VmHWM:")
 }
 
-pub(super) fn memory_mib(node: &Node, field: &str) -> u64 {
+pub(crate) fn memory_mib(node: &Node, field: &str) -> u64 {
     let status = std::fs::read_to_string(format!("/proc/{}/status", node.pid().unwrap())).unwrap();
     let mut words = status.split_whitespace().skip_while(|word| *word != field);
     words.nth(1).unwrap().parse::<u64>().unwrap() >> 10

@@ -13,6 +13,8 @@ pub(crate) use kvd_tests::kit;
 use kvd_tests::{Node, alone, built, done, join, kvd, refused, repository, shared, until};
 use serde_json::Value;
 
+use crate::commands::limits::memory_mib;
+
 pub(crate) fn cargo(folder: &Path, args: &[&str]) -> Output {
     kvd_tests::cargo()
         .args(args)
@@ -448,7 +450,12 @@ fn a_followers_stalled_engine_does_not_block_writes() {
     let mut nodes = [
         Node::new(temp.path(), "leader", "memory"),
         // On a slow machine, the default target would stop it before its memory is full.
-        node_with("stand still in write", temp.path()).with(&["--recovery-target", "3600"]),
+        node_with("stand still in write", temp.path()).with(&[
+            "--recovery-target",
+            "3600",
+            "--maxmemory",
+            "32mb",
+        ]),
     ];
     join(&mut nodes);
     let mut client = nodes[0].client();
@@ -458,8 +465,17 @@ fn a_followers_stalled_engine_does_not_block_writes() {
         large += 1;
         let set = ["SET", &format!("large:{large}"), &value];
         assert_eq!(client.call(&set), Reply::Ok);
-        nodes[1].info_number("backend_waiting_bytes") >= 160 << 20
+        let applied = nodes[1].info_number("raft_applied_index");
+        nodes[1].info_number("raft_last_log_index") > applied + 20
     });
+    // openraft reads committed entries ahead of apply. Their proposals must stay in the log.
+    let before = memory_mib(&nodes[1], "RssAnon:");
+    for n in 0..120 {
+        let set = ["SET", &format!("waiting:{n}"), &value];
+        assert_eq!(client.call(&set), Reply::Ok);
+    }
+    let after = memory_mib(&nodes[1], "RssAnon:");
+    assert!(after < before + 60, "from {before} to {after} MiB");
     // More entries than openraft's default queue of 1024 holds.
     for n in 0..1200 {
         let reply = client.call(&["SET", "small", &n.to_string()]);

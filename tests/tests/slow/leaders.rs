@@ -3,9 +3,11 @@
 use std::time::Duration;
 
 use kvd::resp::Reply;
-use kvd_tests::{Node, alone, leader, shared, until};
+use kvd_tests::{
+    Node, alone, assert_equal_replicas, join, leader, shared, transfer_leadership, until,
+};
 
-use super::delays::{delay, release};
+use super::delays::{delay, delayable, release};
 use super::disks::{await_status, members, succeed};
 
 fn slow_down(node: &Node, ms: u64) {
@@ -54,6 +56,25 @@ fn equally_slow_disks_keep_their_leader() {
     }
     assert_eq!(nodes[first].info_number("raft_term"), term);
     assert_eq!(client.call(&["RAFT.TRANSFER_LEADER"]), Reply::Ok);
+}
+
+/// openraft lets a transfer expire after an election timeout, and the leader then campaigns again.
+#[test]
+fn a_leader_does_not_compete_with_a_successor_that_syncs_slowly() {
+    let _alone = alone();
+    let temp = tempfile::tempdir().unwrap();
+    let mut nodes = [
+        Node::new(temp.path(), "node0", "redb"),
+        delayable(Node::new(temp.path(), "node1", "redb")),
+        // It votes for the first candidate, and does not campaign itself.
+        Node::new(temp.path(), "node2", "redb").with(&["--election-timeout", "30s"]),
+    ];
+    join(&mut nodes);
+    transfer_leadership(&nodes, 0);
+    assert_equal_replicas(&nodes);
+    slow_down(&nodes[1], 600);
+    let transfer = ["RAFT.TRANSFER_LEADER", "node1"];
+    assert_eq!(nodes[0].client().call(&transfer), Reply::Ok);
 }
 
 #[test]

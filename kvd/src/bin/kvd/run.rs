@@ -56,10 +56,6 @@ pub(crate) fn run(node_config: NodeConfig) -> Result<(), Failed> {
         .build()
         .map_err(Failed::no_thread)?;
     let raft_runtime = own_thread("kvd-raft")?;
-    // openraft's first histogram takes about 50 ms to set up. Overlap that with reading the log.
-    kvd::env::spawn_on(&raft_runtime, async {
-        drop(base2histogram::Histogram::<()>::new())
-    });
     let served = serve(node_config, secrets, io_runtime.handle(), raft_runtime);
     // Everything is closed, so reads that are still running can be abandoned.
     io_runtime.shutdown_background();

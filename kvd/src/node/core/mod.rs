@@ -21,7 +21,7 @@ use openraft::metrics::RaftServerMetrics;
 use openraft::type_config::alias::WatchReceiverOf;
 use openraft::type_config::async_runtime::watch::WatchReceiver as _;
 use tokio::sync::watch;
-use tokio::time::{Instant, sleep, timeout_at};
+use tokio::time::{Instant, timeout_at};
 
 use self::fitness::Willingness;
 pub(super) use self::transfer::CAUGHT_UP_LAG_MAX;
@@ -94,6 +94,9 @@ pub(super) struct Core {
     pub(super) leadership: watch::Sender<Leadership>,
     /// Raft's latest report of leader and membership.
     pub(super) raft_state: ServerMetricsWatch,
+    /// Changes with the vote, the role or the membership. `raft_state` also changes with each message
+    /// from the leader.
+    pub(super) raft_changes: watch::Sender<()>,
     /// Ends the process.
     pub(super) fatal: OnFatal,
 }
@@ -178,27 +181,38 @@ impl Core {
         self.machine.level().max(FIRST_LEVEL)
     }
 
-    /// Tracks leadership until Raft stops, and calls `on_change` after each report of Raft.
-    pub(super) async fn run_leadership(self: Arc<Self>, on_change: impl Fn()) {
+    /// Tracks leadership until Raft stops, and calls `on_change` with each of the `raft_changes`.
+    pub(super) async fn run_leadership(&self, on_change: impl Fn()) {
         let mut metrics = self.raft.server_metrics();
+        let mut last_report = None;
         loop {
-            // In a single-node cluster, Raft's thread has no peers to serve, so it may block.
-            let alone = self.alone().is_some() && !self.has_peers();
-            // A leader has entries to send during a sync; a follower only has to acknowledge them.
-            let leads = metrics.borrow_watched().state == ServerState::Leader;
-            self.log.sync_in_place(match (alone, leads) {
-                (true, _) => ALONE_SYNCED_MAX,
-                (false, false) => FOLLOWER_SYNCED_MAX,
-                (false, true) => 0,
-            });
-            self.machine.apply_in_place(alone);
-            self.publish_leadership();
-            on_change();
+            let mut report = metrics.borrow_watched().clone();
+            report.last_leader_contact = None;
+            if last_report.as_ref() != Some(&report) {
+                self.place_blocking_work(report.state == ServerState::Leader);
+                self.publish_leadership();
+                self.raft_changes.send_replace(());
+                on_change();
+                last_report = Some(report);
+            }
             if metrics.changed().await.is_err() {
                 self.leadership.send_replace(Leadership::Nobody);
                 return;
             }
         }
+    }
+
+    /// Decides what Raft's thread syncs and applies itself.
+    fn place_blocking_work(&self, leads: bool) {
+        // In a single-node cluster, Raft's thread has no peers to serve, so it may block.
+        let alone = self.alone().is_some() && !self.has_peers();
+        // A leader has entries to send during a sync; a follower only has to acknowledge them.
+        self.log.sync_in_place(match (alone, leads) {
+            (true, _) => ALONE_SYNCED_MAX,
+            (false, false) => FOLLOWER_SYNCED_MAX,
+            (false, true) => 0,
+        });
+        self.machine.apply_in_place(alone);
     }
 
     fn publish_leadership(&self) {
@@ -376,17 +390,6 @@ impl Core {
     /// The longest round trip that lets a heartbeat's answer arrive within the election timeout.
     pub(super) fn round_trip_max(&self) -> Duration {
         self.settings.election_timeout * 3 / 4
-    }
-
-    /// Sends heartbeats while this node leads other members.
-    pub(super) async fn run_heartbeats(self: Arc<Self>) {
-        loop {
-            sleep(self.settings.heartbeat_interval).await;
-            let leads = matches!(self.leadership(), Leadership::Mine { .. });
-            if leads && self.has_peers() && self.raft.trigger().heartbeat().await.is_err() {
-                return;
-            }
-        }
     }
 }
 

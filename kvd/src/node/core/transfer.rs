@@ -51,6 +51,7 @@ impl Core {
                 }
             }
         };
+        let _handover = self.log.standing().begin_handover();
         crash_point!("transfer_before");
         self.raft
             .trigger()

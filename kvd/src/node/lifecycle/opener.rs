@@ -154,7 +154,7 @@ impl Opener {
         let recover_to = log.stats().committed_index;
         let last_index_at_start = log.stats().last_index;
         let (id, config) = (identity.node, Arc::new(raft_config(&setup.settings)?));
-        let (network, storage, state) = (peers, log.clone(), machine.clone());
+        let (network, storage, state) = (peers, log.for_raft(), machine.clone());
         let started = setup.scope.spawn_on(&setup.raft_runtime, async move {
             Raft::new(id, config, network, storage, state).await
         });
@@ -172,6 +172,7 @@ impl Opener {
             },
             env: setup.env.clone(),
             raft_state: raft.server_metrics(),
+            raft_changes: watch::Sender::new(()),
             raft,
             log,
             machine,

@@ -135,10 +135,9 @@ impl Lifecycle {
         self.spawn_io(Proposer::run_deadlines(Arc::downgrade(&services.proposer)));
         let mut tasks = vec![
             self.spawn(
-                core.clone()
-                    .run_leadership(move || reporter.record_election()),
+                self.clone()
+                    .watch_raft(core.clone(), move || reporter.record_election()),
             ),
-            self.spawn(core.clone().run_heartbeats()),
             self.spawn(services.proposer.clone().run()),
             self.spawn(services.barrier.clone().run()),
             self.spawn(services.membership.clone().run_intents()),
@@ -161,7 +160,6 @@ impl Lifecycle {
             self.spawn_io(services.shard.clone().run()),
             self.spawn_io(prefetch_names(core.clone(), self.resources.routing.clone())),
             self.spawn_io(services.mover.clone().run()),
-            self.spawn(self.clone().watch_raft(core.clone())),
             self.spawn(self.clone().announce(services.announcer.clone())),
         ];
         tasks.extend(services.archiver.clone().map(|it| self.spawn_io(it.run())));
@@ -178,12 +176,11 @@ impl Lifecycle {
         self.slot.set(Some(Arc::new(transport::PatientPort {
             raft: Arc::new(core.raft.clone()),
             standing: core.log.standing().clone(),
-            heartbeat_patience: core.settings.election_timeout / 8,
         })));
         if identity.stage == Stage::Founding {
             self.initialize(core).await?;
         } else if core.members().len() == 1 {
-            // The only member need not wait for openraft's first tick.
+            // The only member need not wait for the lease of a leader that it once followed.
             let elected = core.raft.trigger().elect(false).await;
             elected.map_err(|error| StartError::Raft(error.to_string()))?;
         }
@@ -332,13 +329,10 @@ impl Lifecycle {
         self.note(|identity| (identity.addresses, identity.told) = (Some(now), None));
     }
 
-    /// Exits the process if Raft stops unexpectedly, so that a node without Raft does not look
-    /// alive.
-    async fn watch_raft(self: Arc<Self>, core: Arc<Core>) {
-        // The full metrics carry the error but change at every step, so wait for the server metrics
-        // channel to close.
-        let mut seldom = core.raft.server_metrics();
-        while seldom.changed().await.is_ok() {}
+    /// Tracks leadership. Exits the process if Raft stops unexpectedly, so that a node without Raft
+    /// does not look alive.
+    async fn watch_raft(self: Arc<Self>, core: Arc<Core>, on_change: impl Fn()) {
+        core.run_leadership(on_change).await;
         let state = core.raft.metrics().borrow_watched().running_state.clone();
         if let Err(error) = state
             && !self.stopped.current()

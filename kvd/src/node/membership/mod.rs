@@ -272,9 +272,10 @@ impl Membership {
             {
                 Ok(_) if self.core.configurations() <= 1 => return Ok(()),
                 Ok(_) => {}
-                // An earlier leader's change is not committed yet.
+                // An earlier leader's change, or this leader's first entry, is not committed yet.
                 Err(RaftError::APIError(ClientWriteError::ChangeMembershipError(
-                    ChangeMembershipError::InProgress(_),
+                    ChangeMembershipError::InProgress(_)
+                    | ChangeMembershipError::UncommittedLeaderLog(_),
                 ))) => {}
                 Err(error) => return Err(error.into()),
             }

@@ -7,7 +7,6 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use openraft::type_config::async_runtime::watch::WatchReceiver as _;
 use tokio::time::{MissedTickBehavior, interval};
 
 use crate::node::core::Core;
@@ -18,7 +17,7 @@ const REFRESH_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Looks up a new peer's name at once, and the others in rotation.
 pub(in crate::node) async fn prefetch_names(core: Arc<Core>, routing: Arc<Routing>) {
-    let (mut members, mut shards) = (core.raft.server_metrics(), routing.changes());
+    let (mut members, mut shards) = (core.raft_changes.subscribe(), routing.changes());
     let mut every = interval(REFRESH_INTERVAL);
     every.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let (mut known, mut next) = (BTreeSet::new(), 0);

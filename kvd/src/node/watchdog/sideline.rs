@@ -81,11 +81,16 @@ impl Sideliner<'_> {
 
     async fn sideline(&mut self, survey: &Survey, does_better: impl Fn(NodeId) -> bool) {
         let core = self.core;
+        let leaders = survey.iter().filter_map(|(id, it)| Some((it.leads?, *id)));
+        core.set_sidelined(Some(Sidelined {
+            leader: leaders.max(),
+        }));
         if let Some(term) = core.term_led_by_raft()
             && self.left_term < term
         {
-            // A transfer needs no disk, and silences the leader for the rest of its term. If the
-            // successor has not caught up, the others elect one.
+            // A transfer needs no disk, and stops the heartbeats. If the successor has not caught
+            // up, the others elect one. The transfer then expires, but this node campaigns again
+            // only once it is no longer sidelined.
             let any = || survey.keys().copied().find(|id| does_better(*id));
             if let Some(next) = core.successor(survey, &does_better).or_else(any) {
                 let trigger = core.raft.trigger();
@@ -99,10 +104,6 @@ impl Sideliner<'_> {
                 }
             }
         }
-        let leaders = survey.iter().filter_map(|(id, it)| Some((it.leads?, *id)));
-        core.set_sidelined(Some(Sidelined {
-            leader: leaders.max(),
-        }));
     }
 
     async fn report(&self, answers: &BTreeMap<NodeId, (Fitness, Instant)>) {

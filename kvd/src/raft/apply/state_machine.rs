@@ -394,10 +394,14 @@ impl StateMachine {
     }
 
     /// Applies committed entries, in batches.
-    async fn apply_all<S>(&self, mut entries: S) -> io::Result<()>
+    async fn apply_all<S>(&self, entries: S) -> io::Result<()>
     where
         S: Stream<Item = io::Result<EntryResponder<TypeConfig>>> + Unpin + OptionalSend,
     {
+        let mut entries = entries.map(|item| {
+            let (entry, responder) = item?;
+            io::Result::Ok((self.inner.log.with_proposal(entry)?, responder))
+        });
         let mut more = true;
         while more && let Some(first) = entries.try_next().await? {
             let mut bytes = proposal_bytes(&first.0);

@@ -2,6 +2,7 @@
 
 mod activity;
 mod group_commit;
+mod stream;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt::Debug;
@@ -50,6 +51,8 @@ pub type OnFatal = Arc<dyn Fn(&str) + Send + Sync>;
 #[derive(Clone)]
 pub struct LogStore {
     inner: Arc<Inner>,
+    /// See [`Self::for_raft`].
+    omits_proposals: bool,
 }
 
 struct Inner {
@@ -153,6 +156,7 @@ impl LogStore {
     pub fn over(journal: Box<dyn Journal>, on_fatal: OnFatal) -> Self {
         let state = journal.state();
         LogStore {
+            omits_proposals: false,
             inner: Arc::new(Inner {
                 summary: Mutex::new((state, journal.bytes())),
                 activity: SharedActivity::default(),
@@ -428,27 +432,8 @@ impl RaftLogReader<TypeConfig> for LogStore {
     where
         R: RangeBounds<u64> + Clone + Debug + OptionalSend,
     {
-        // A long replay must not hold the whole log in memory.
         let (from, to) = bounds(&range);
-        let start = (self.clone(), from, VecDeque::new());
-        Box::pin(futures_util::stream::unfold(
-            start,
-            move |(log, mut next, mut ready)| async move {
-                if ready.is_empty() {
-                    if next >= to {
-                        return None;
-                    }
-                    match log.read(next, to, READ_BYTES_MAX) {
-                        Ok(entries) if entries.is_empty() => return None,
-                        Ok(entries) => ready.extend(entries),
-                        Err(error) => return Some((Err(error), (log, to, VecDeque::new()))),
-                    }
-                }
-                let entry: Entry = ready.pop_front()?;
-                next = entry.log_id.index + 1;
-                Some((Ok(entry), (log, next, ready)))
-            },
-        ))
+        Box::pin(self.clone().into_stream(from, to))
     }
 
     async fn read_vote(&mut self) -> io::Result<Option<Vote>> {

@@ -14,8 +14,8 @@ use openraft::errors::{
 };
 use openraft::network::{RPCOption, stream_append_sequential};
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendError,
-    StreamAppendResult, TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendResult, SnapshotResponse, TransferLeaderRequest,
+    TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use openraft::type_config::alias::SnapshotOf;
 use openraft::{OptionalSend, RPCTypes, RaftNetworkFactory, RaftNetworkV2};
@@ -30,7 +30,6 @@ use super::{ConnKind, Context, Identity, transfer};
 use crate::env;
 use crate::raft::codec::Malformed;
 use crate::raft::snapshot::spool::SnapshotData;
-use crate::raft::types::VOTE_SYNC_TIME_MAX;
 use crate::raft::{LogId, Member, NodeId, Standing, TypeConfig, Vote};
 
 /// Unused links are dropped beyond this number, which exceeds the members of all shards together.
@@ -39,6 +38,10 @@ const SPARE_LINKS_MAX: usize = 1024;
 /// How long a commit index update waits to piggyback on the next entries. Sent alone, it costs each
 /// member as much as an entry.
 const COMMIT_UPDATE_DELAY: Duration = Duration::from_millis(2);
+
+/// How late a vote or the answer to a heartbeat may come, for a slow disk or a distant peer. openraft
+/// still counts it. A dead peer is noticed much sooner, by the silence of its connection.
+const LATE_ANSWER_TIME_MAX: Duration = Duration::from_secs(60);
 
 /// Shared links, by peer, address and purpose.
 #[derive(Clone)]
@@ -161,14 +164,13 @@ fn unable(text: String) -> RPCError<TypeConfig> {
 }
 
 impl PeerConn {
-    /// Sends one small request and waits for its response, within openraft's timeout.
+    /// Sends one small request and waits for its response.
     async fn control(
         &self,
         message: Message,
         action: RPCTypes,
-        option: &RPCOption,
+        limit: Duration,
     ) -> RpcResult<Bytes> {
-        let limit = option.hard_ttl();
         match timeout(limit, self.control.exchange(message)).await {
             Ok(answer) => body_of(answer.map_err(rpc_error)?).map_err(unable),
             Err(_) => {
@@ -183,19 +185,6 @@ impl PeerConn {
             }
         }
     }
-
-    async fn append_once(
-        &self,
-        request: AppendEntriesRequest<TypeConfig>,
-        option: &RPCOption,
-    ) -> RpcResult<StreamAppendResult<TypeConfig>> {
-        let (prev, last) = range_of(&request);
-        note_committed(&self.standing, &request);
-        let body = self
-            .control(Message::Append(request), RPCTypes::AppendEntries, option)
-            .await?;
-        read_appended(body, prev.as_ref(), last.as_ref()).map_err(malformed)
-    }
 }
 
 /// Records the commit index that a peer is about to learn.
@@ -206,9 +195,7 @@ fn note_committed(standing: &Standing, request: &AppendEntriesRequest<TypeConfig
 }
 
 /// The log id before an append, and its last one.
-pub(super) fn range_of(
-    request: &AppendEntriesRequest<TypeConfig>,
-) -> (Option<LogId>, Option<LogId>) {
+fn range_of(request: &AppendEntriesRequest<TypeConfig>) -> (Option<LogId>, Option<LogId>) {
     let prev = request.prev_log_id;
     (
         prev,
@@ -223,21 +210,21 @@ impl RaftNetworkV2<TypeConfig> for PeerConn {
         &mut self,
         rpc: AppendEntriesRequest<TypeConfig>,
         option: RPCOption,
-    ) -> RpcResult<AppendEntriesResponse<TypeConfig>> {
-        let (_, last) = range_of(&rpc);
-        Ok(match self.append_once(rpc, &option).await? {
-            Ok(matched) if matched == last => AppendEntriesResponse::Success,
-            Ok(matched) => AppendEntriesResponse::PartialSuccess(matched),
-            Err(StreamAppendError::Conflict(_)) => AppendEntriesResponse::Conflict,
-            Err(StreamAppendError::HigherVote(vote)) => AppendEntriesResponse::HigherVote(vote),
-        })
+    ) -> RpcResult<AppendResult<TypeConfig>> {
+        let (prev, last) = range_of(&rpc);
+        note_committed(&self.standing, &rpc);
+        let limit = option.hard_ttl() + LATE_ANSWER_TIME_MAX;
+        let body = self
+            .control(Message::Append(rpc), RPCTypes::AppendEntries, limit)
+            .await?;
+        read_appended(body, prev.as_ref(), last.as_ref()).map_err(malformed)
     }
 
     fn stream_append<'s, S>(
         &'s mut self,
         input: S,
         option: RPCOption,
-    ) -> BoxFuture<'s, RpcResult<BoxStream<'s, RpcResult<StreamAppendResult<TypeConfig>>>>>
+    ) -> BoxFuture<'s, RpcResult<BoxStream<'s, RpcResult<AppendResult<TypeConfig>>>>>
     where
         S: Stream<Item = AppendEntriesRequest<TypeConfig>> + OptionalSend + Unpin + 'static,
     {
@@ -272,9 +259,9 @@ impl RaftNetworkV2<TypeConfig> for PeerConn {
         rpc: VoteRequest<TypeConfig>,
         option: RPCOption,
     ) -> RpcResult<VoteResponse<TypeConfig>> {
-        let option = RPCOption::new(option.hard_ttl() + VOTE_SYNC_TIME_MAX);
+        let limit = option.hard_ttl() + LATE_ANSWER_TIME_MAX;
         let body = self
-            .control(Message::Vote(rpc), RPCTypes::Vote, &option)
+            .control(Message::Vote(rpc), RPCTypes::Vote, limit)
             .await?;
         read_vote_response(body).map_err(malformed)
     }
@@ -285,10 +272,10 @@ impl RaftNetworkV2<TypeConfig> for PeerConn {
         option: RPCOption,
     ) -> RpcResult<VoteResponse<TypeConfig>> {
         if !self.standing.may_campaign() {
-            return Err(Unreachable::from_string("this node waits for its disk").into());
+            return Err(Unreachable::from_string("this node does not campaign now").into());
         }
         let body = self
-            .control(Message::PreVote(rpc), RPCTypes::Vote, &option)
+            .control(Message::PreVote(rpc), RPCTypes::PreVote, option.hard_ttl())
             .await?;
         read_vote_response(body).map_err(malformed)
     }
@@ -299,7 +286,11 @@ impl RaftNetworkV2<TypeConfig> for PeerConn {
         option: RPCOption,
     ) -> RpcResult<TransferLeaderResponse<TypeConfig>> {
         let body = self
-            .control(Message::Transfer(req), RPCTypes::TransferLeader, &option)
+            .control(
+                Message::Transfer(req),
+                RPCTypes::TransferLeader,
+                option.hard_ttl(),
+            )
             .await?;
         read_transferred(body).map_err(malformed)
     }
@@ -378,7 +369,7 @@ where
         &mut self,
         appends_max: usize,
         bytes_max: usize,
-    ) -> Option<RpcResult<StreamAppendResult<TypeConfig>>> {
+    ) -> Option<RpcResult<AppendResult<TypeConfig>>> {
         while !self.ended {
             let room = self.in_flight.len() < appends_max
                 && (self.in_flight.is_empty() || self.bytes < bytes_max);

@@ -3,7 +3,7 @@
 
 use bytes::{Bytes, BytesMut};
 use openraft::raft::{
-    AppendEntriesRequest, StreamAppendError, StreamAppendResult, TransferLeaderError,
+    AppendEntriesRequest, AppendResult, StreamAppendError, StreamAppendResult, TransferLeaderError,
     TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 
@@ -200,9 +200,9 @@ pub(super) fn read_appended(
     body: Bytes,
     prev: Option<&LogId>,
     last: Option<&LogId>,
-) -> Result<Appended> {
+) -> Result<AppendResult<TypeConfig>> {
     let mut r = Reader::new(body);
-    let appended = match r.u8("append response")? {
+    let appended: Appended = match r.u8("append response")? {
         APPENDED_OK => {
             let matched = read_log_id_option(&mut r)?;
             if matched.as_ref() > last {
@@ -225,20 +225,27 @@ pub(super) fn read_appended(
         _ => return Err(Malformed("append response")),
     };
     r.finish("append response")?;
-    Ok(appended)
+    Ok(appended.map_err(Into::into))
 }
+
+/// No node has this id.
+const UNNAMED_LEADER: NodeId = 0;
 
 fn put_vote_request(out: &mut Vec<u8>, request: &VoteRequest<TypeConfig>) {
     put_vote(out, &request.vote);
     put_log_id_option(out, request.last_log_id.as_ref());
-    out.push(u8::from(request.leadership_transfer));
+    out.push(u8::from(request.leadership_transfer_from.is_some()));
 }
 
 pub(super) fn read_vote_request(body: Bytes, sender: NodeId) -> Result<VoteRequest<TypeConfig>> {
     let mut r = Reader::new(body);
     let mut request =
         VoteRequest::<TypeConfig>::new(read_vote(&mut r)?, read_log_id_option(&mut r)?);
-    request.leadership_transfer = flag(&mut r, "vote request")?;
+    if flag(&mut r, "vote request")? {
+        // The leader of the previous term has asked for this election. The wire does not name it.
+        let term = request.vote.leader_id.term.saturating_sub(1);
+        request.leadership_transfer_from = Some(Vote::new_committed(term, UNNAMED_LEADER));
+    }
     r.finish("vote request")?;
     if request.vote.committed || request.vote.leader_id.voted_for != sender {
         return Err(Malformed("vote request: not from its candidate"));

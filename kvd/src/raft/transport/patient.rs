@@ -1,17 +1,14 @@
-//! Keeps a slow disk from looking like a dead peer.
+//! Keeps a slow disk from cutting an election short.
 //!
-//! openraft's timeouts are fixed at its start, and it answers only after its pending syncs. Disks that
-//! are slower than the election timeout would therefore depose every leader and cut short every
-//! election. Here the disk's time does not count instead, so quick disks keep the short timeouts.
+//! openraft's election timeout is fixed at its start. While voters sync their votes, another member may
+//! time out and ask for pre-votes. A voter refuses them for a while, so that the running election ends.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use openraft::base::BoxStream;
-use openraft::raft::{AppendEntriesResponse, VoteRequest, VoteResponse};
-use tokio::time::timeout;
+use openraft::raft::{VoteRequest, VoteResponse};
 
-use super::message::{Append, Transfer, Transferred};
+use super::message::{Append, Appended, Transfer, Transferred};
 use super::server::{Handled, PortError, RaftPort, Responses};
 use super::transfer::Snapshot;
 use crate::raft::{Standing, TypeConfig, Vote};
@@ -20,8 +17,6 @@ use crate::raft::{Standing, TypeConfig, Vote};
 pub(crate) struct PatientPort {
     pub(crate) raft: Arc<dyn RaftPort>,
     pub(crate) standing: Arc<Standing>,
-    /// How long a heartbeat waits for Raft's own answer.
-    pub(crate) heartbeat_patience: Duration,
 }
 
 impl RaftPort for PatientPort {
@@ -29,19 +24,8 @@ impl RaftPort for PatientPort {
         self.raft.stream_append(requests)
     }
 
-    /// The answer to a heartbeat renews the leader's lease. It acknowledges no entry, and no read
-    /// relies on it, so it need not wait for the disk.
-    fn append(&self, request: Append) -> Handled<AppendEntriesResponse<TypeConfig>> {
-        let (term, is_empty) = (request.vote.leader_id.term, request.entries.is_empty());
-        let (standing, patience) = (self.standing.clone(), self.heartbeat_patience);
-        let mut answer = self.raft.append(request);
-        Box::pin(async move {
-            match timeout(patience, &mut answer).await {
-                Ok(answer) => answer,
-                Err(_) if is_empty && standing.term() <= term => Ok(AppendEntriesResponse::Success),
-                Err(_) => answer.await,
-            }
-        })
+    fn append(&self, request: Append) -> Handled<Appended> {
+        self.raft.append(request)
     }
 
     fn vote(&self, request: VoteRequest<TypeConfig>) -> Handled<VoteResponse<TypeConfig>> {

@@ -6,18 +6,18 @@ use std::sync::{Arc, Mutex, RwLock};
 
 use bytes::Bytes;
 use futures_util::stream::FuturesUnordered;
-use futures_util::{FutureExt as _, StreamExt as _, TryFutureExt as _, stream};
+use futures_util::{FutureExt as _, StreamExt as _, stream};
 use kvd_core::lock::Locked as _;
 use openraft::Raft;
 use openraft::base::BoxStream;
-use openraft::raft::{AppendEntriesResponse, VoteRequest, VoteResponse};
+use openraft::raft::{VoteRequest, VoteResponse};
 use openraft::storage::RaftStateMachine;
 use tokio::runtime::Handle;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot, watch};
 use tokio::time::{Instant, timeout};
 
 use super::answers::Answers;
-use super::client::{AbortOnDrop, range_of};
+use super::client::AbortOnDrop;
 use super::frame::{Frame, WireError};
 use super::handshake::{Conn, HandshakeError, accept};
 use super::message::{
@@ -54,7 +54,7 @@ pub trait RaftPort: Send + Sync {
     fn stream_append(&self, requests: BoxStream<'static, Append>) -> Responses;
 
     /// Handles a single append, which is a heartbeat.
-    fn append(&self, request: Append) -> Handled<AppendEntriesResponse<TypeConfig>>;
+    fn append(&self, request: Append) -> Handled<Appended>;
 
     /// Handles a vote request.
     fn vote(&self, request: VoteRequest<TypeConfig>) -> Handled<VoteResponse<TypeConfig>>;
@@ -75,18 +75,30 @@ where
 {
     fn stream_append(&self, requests: BoxStream<'static, Append>) -> Responses {
         Raft::stream_append(self, requests)
-            .map(|answer| answer.map_err(PortError::new))
+            .map(|answer| Ok(answer.map_err(PortError::new)?.map_err(Into::into)))
             .boxed()
     }
 
-    fn append(&self, request: Append) -> Handled<AppendEntriesResponse<TypeConfig>> {
+    fn append(&self, request: Append) -> Handled<Appended> {
         let raft = self.clone();
-        Box::pin(async move { raft.append_entries(request).await.map_err(PortError::new) })
+        Box::pin(async move {
+            let appended = raft.append_entries(request).await.map_err(PortError::new)?;
+            Ok(appended.map_err(Into::into))
+        })
     }
 
-    fn vote(&self, request: VoteRequest<TypeConfig>) -> Handled<VoteResponse<TypeConfig>> {
+    fn vote(&self, mut request: VoteRequest<TypeConfig>) -> Handled<VoteResponse<TypeConfig>> {
         let raft = self.clone();
-        Box::pin(async move { raft.vote(request).await.map_err(PortError::new) })
+        Box::pin(async move {
+            // A transfer overrides only the lease of the leader that asked for it. The request has
+            // that leader's term, and a term has one leader.
+            if let Some(leader) = &mut request.leadership_transfer_from {
+                let own_vote = raft.with_raft_state(|state| *state.vote_ref());
+                let own_vote = own_vote.await.map_err(PortError::new)?;
+                leader.leader_id.voted_for = own_vote.leader_id.voted_for;
+            }
+            raft.vote(request).await.map_err(PortError::new)
+        })
     }
 
     fn pre_vote(&self, request: VoteRequest<TypeConfig>) -> Handled<VoteResponse<TypeConfig>> {
@@ -554,14 +566,7 @@ fn control_answer(
         APPEND => {
             let request = read_append(frame.body, sender)?;
             service.raft.hear(&request);
-            let (prev, last) = range_of(&request);
-            let appended = move |port: &dyn RaftPort| {
-                let response = port.append(request);
-                response
-                    .map_ok(move |it| it.into_stream_result(prev, last))
-                    .boxed()
-            };
-            answer(port, appended, put_appended)
+            answer(port, |port| port.append(request), put_appended)
         }
         VOTE => {
             let request = read_vote_request(frame.body, sender)?;

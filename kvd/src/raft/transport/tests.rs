@@ -40,7 +40,7 @@ const CLIENT: NodeId = 7;
 const SERVER: NodeId = 9;
 const PATIENCE: Duration = Duration::from_secs(20);
 
-type Answer = Result<Appended, RPCError<TypeConfig>>;
+type Answer = Result<AppendResult<TypeConfig>, RPCError<TypeConfig>>;
 
 /// In-process connections that fail like sockets: each end notices when the other closes.
 #[derive(Default)]
@@ -177,11 +177,11 @@ impl RaftPort for FakePort {
             .boxed()
     }
 
-    fn append(&self, _request: Append) -> Handled<AppendEntriesResponse<TypeConfig>> {
+    fn append(&self, request: Append) -> Handled<Appended> {
         if self.0.mute.load(Ordering::Relaxed) {
             return Box::pin(std::future::pending());
         }
-        Box::pin(async { Ok(AppendEntriesResponse::Success) })
+        Box::pin(async move { Ok(Ok(request.prev_log_id)) })
     }
 
     fn vote(&self, request: VoteRequest<TypeConfig>) -> Handled<VoteResponse<TypeConfig>> {
@@ -569,7 +569,7 @@ async fn conflict_ends_the_stream_and_the_next_one_works() {
         assert_eq!(answers.len(), 7, "{answers:?}");
         assert!(matches!(
             answers.last(),
-            Some(Ok(Err(StreamAppendError::Conflict(id)))) if *id == log_id(2, 5)
+            Some(Ok(Err(AppendError::Conflict { log_id: id, .. }))) if *id == log_id(2, 5)
         ));
         world.fake.conflict_from.store(0, Ordering::Relaxed);
         let answers = answers_to(&mut peer, (6..10).map(|i| append(i, 1, 8))).await;
@@ -1284,4 +1284,41 @@ async fn three_real_members_elect_a_leader_and_agree_over_tcp() {
     for (raft, _) in &nodes {
         raft.shutdown().await.unwrap();
     }
+}
+
+/// The wire has only a flag for a transfer, and openraft needs the vote of the leader that asked.
+#[tokio::test]
+async fn a_transfer_overrides_only_the_lease_of_the_leader_that_asked_for_it() {
+    const LEADER: NodeId = 3;
+    let net: Arc<dyn Net> = Arc::new(MemoryNet::default());
+    let world = World::new(net.clone()).await;
+    let temp = tempfile::tempdir().unwrap();
+    let log = log_over(MemoryJournal::default());
+    let config = openraft::Config {
+        election_timeout_min: 600_000,
+        election_timeout_max: 700_000,
+        ..openraft::Config::default()
+    };
+    let peers = Peers::new(Arc::new(context(&net, identity(SERVER, 1))), Arc::default());
+    let machine = machine(log.clone(), temp.path());
+    let raft = openraft::Raft::new(SERVER, config.into(), peers, log, machine);
+    let raft = raft.await.unwrap();
+    let heartbeat = Append {
+        vote: Vote::new_committed(2, LEADER),
+        prev_log_id: None,
+        entries: Vec::new(),
+        leader_commit: None,
+    };
+    raft.append_entries(heartbeat).await.unwrap().unwrap();
+    world.raft.set(Some(Arc::new(raft)));
+
+    let mut peer = world.peer().await;
+    for (term, is_transfer, is_granted) in [(3, false, false), (4, true, false), (3, true, true)] {
+        let mut request = VoteRequest::new(Vote::new(term, CLIENT), None);
+        request.leadership_transfer_from =
+            is_transfer.then(|| Vote::new_committed(term - 1, LEADER));
+        let response = peer.vote(request, option()).await.unwrap();
+        assert_eq!(response.vote_granted, is_granted, "{term} {is_transfer}");
+    }
+    world.stop().await;
 }
