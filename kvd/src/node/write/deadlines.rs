@@ -2,7 +2,8 @@
 //!
 //! A batch that is still queued can be withdrawn, so its error is definite. Once it is appended, it
 //! has the write timeout to commit, after which its outcome is unknown. Time spent behind a slow
-//! script or a long apply does not count towards either deadline.
+//! script or a long apply does not count towards either deadline. A committed entry also waits longer
+//! for a throttled engine, since the retry of its client would only add to the backlog.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard, Weak};
@@ -18,6 +19,9 @@ use crate::node::write::Proposer;
 
 /// How often deadlines are checked.
 const CHECK_INTERVAL: Duration = Duration::from_millis(50);
+
+/// A committed entry waits for a throttled engine for this many further write timeouts.
+const THROTTLED_TIMEOUTS_MAX: u32 = 2;
 
 /// The batches of an appended entry, until its outcome or its deadline takes them.
 pub(super) struct Appended(Mutex<Vec<Job>>);
@@ -67,6 +71,8 @@ struct Entry {
     /// Dropped at the commit.
     uncommitted: Weak<OwnedSemaphorePermit>,
     deadline: Instant,
+    /// It stays after the throttling has ended, so that apply has time to reach the entry.
+    grace: Duration,
 }
 
 impl InFlight {
@@ -82,17 +88,22 @@ impl InFlight {
             jobs: Arc::downgrade(&jobs),
             uncommitted: Arc::downgrade(uncommitted),
             deadline,
+            grace: Duration::ZERO,
         });
         jobs
     }
 
-    /// Times out overdue entries. Committed ones are first given until `extension`, if there is one.
-    fn expire(&self, now: Instant, extension: Option<Instant>) {
+    /// Times out overdue entries. Committed ones are first given until `extension`, if there is one,
+    /// and may be overdue by `grace`.
+    fn expire(&self, now: Instant, extension: Option<Instant>, grace: Duration) {
         for entry in self.unfinished().iter_mut() {
+            let mut deadline = entry.deadline;
             if entry.uncommitted.strong_count() == 0 {
                 entry.deadline = extension.unwrap_or(entry.deadline);
+                entry.grace = entry.grace.max(grace);
+                deadline = entry.deadline + entry.grace;
             }
-            if entry.deadline <= now
+            if deadline <= now
                 && let Some(jobs) = entry.jobs.upgrade()
             {
                 for job in jobs.take() {
@@ -124,7 +135,12 @@ impl Proposer {
     fn expire(&self) {
         let (now, write_timeout) = (Instant::now(), self.core.settings.write_timeout);
         let extension = self.core.is_in_long_apply().then(|| now + write_timeout);
-        self.in_flight.expire(now, extension);
+        let grace = if self.core.machine.flusher().is_throttled() {
+            THROTTLED_TIMEOUTS_MAX * write_timeout
+        } else {
+            Duration::ZERO
+        };
+        self.in_flight.expire(now, extension, grace);
         self.parked
             .expire(|job| job.hold_until + write_timeout <= now);
         self.expire_queued();
