@@ -2,19 +2,16 @@
 
 use std::io;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
-use std::os::fd::{AsRawFd as _, BorrowedFd, RawFd};
+use std::os::fd::{AsRawFd as _, RawFd};
 use std::time::Duration;
 
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 use rustix::io::Errno;
-use rustix::net::{SendFlags, send, sockopt};
+use rustix::net::sockopt;
 use tokio::net::{TcpListener, TcpSocket, TcpStream, lookup_host};
 
 use crate::env::{BoxFuture, Detached, Io, Listener, Net, Stream};
-
-/// How often a half-closed socket is checked for a reset.
-const RESET_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The pause after `accept` fails for lack of descriptors or memory.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
@@ -203,30 +200,6 @@ impl Io for TcpStream {
         Ok(Box::new(move || {
             Ok(Box::new(TcpStream::from_std(self.into_std()?)?) as Stream)
         }))
-    }
-}
-
-/// Returns once a peer that has ended its input is known to have closed its whole socket.
-///
-/// TCP tells the two apart only when data arrives. So with `probes` this sends one urgent byte, which
-/// a reader never sees, and which a closed socket answers with a reset. A second such byte would put
-/// the first into the stream.
-pub(crate) async fn fully_closed(stream: &Stream, probes: bool) {
-    let Some(descriptor) = stream.descriptor() else {
-        return std::future::pending().await;
-    };
-    #[expect(
-        unsafe_code,
-        reason = "the stream is borrowed, so its descriptor stays open"
-    )]
-    let socket = unsafe { BorrowedFd::borrow_raw(descriptor) };
-    let flags = SendFlags::DONTWAIT | SendFlags::NOSIGNAL;
-    // A Unix socket knows without it.
-    if probes && sockopt::tcp_nodelay(socket).is_ok() {
-        _ = send(socket, b"\n", flags | SendFlags::OOB);
-    }
-    while matches!(send(socket, &[], flags), Ok(_) | Err(Errno::AGAIN)) {
-        tokio::time::sleep(RESET_POLL_INTERVAL).await;
     }
 }
 

@@ -1,10 +1,13 @@
 //! Many clients whose reads, replies or messages take much memory.
 
+use std::io::Read as _;
 use std::net::Shutdown;
 use std::thread;
+use std::time::Duration;
 
 use kvd::resp::Reply;
-use kvd_tests::{Client, Node, alone, assert_error, shared, until};
+use kvd_tests::{Client, Node, alone, assert_error, shared, until, words};
+use rustix::net::sockopt;
 
 use super::heavy_writes::{assert_fits, repeated, small_node};
 use crate::dialogue::{Dialogue as _, shown};
@@ -87,32 +90,74 @@ fn unread_replies_of_transactions_and_writes_fit_the_container() {
     }
 }
 
-#[test]
-fn an_oversized_query_holds_up_only_its_like_and_ends_with_its_client() {
-    let (_shared, temp) = (shared(), tempfile::tempdir().unwrap());
-    let node = small_node(temp.path());
-    large_hashes(&node, 20);
-    let (mut endless, mut other) = (node.client(), node.client());
+/// Waits behind [`endless_query`] until its time limit.
+const WAITING_QUERY: &str = "FT.SEARCH i * LIMIT 0 20 TIMEOUT 1500";
+
+/// Starts an oversized query on twenty [`large_hashes`], which lasts for minutes.
+fn endless_query(node: &Node) -> Client {
+    let mut client = node.client();
     let steps = " APPLY strlen(upper(lower(upper(lower(upper(@body)))))) AS a".repeat(200);
-    endless.say(&format!(
+    client.say(&format!(
         "FT.AGGREGATE i * TIMEOUT 0 LOAD 2 @n @body SORTBY 1 @n MAX 20{steps}"
     ));
     until("the query is oversized", || {
         node.info_number("oversized_reads") == 1
     });
+    client
+}
+
+fn reset(client: Client) {
+    sockopt::set_socket_linger(client.split_writer(), Some(Duration::ZERO)).unwrap();
+}
+
+#[test]
+fn an_oversized_query_holds_up_only_its_like_and_ends_with_a_reset() {
+    let (_shared, temp) = (shared(), tempfile::tempdir().unwrap());
+    let node = small_node(temp.path());
+    large_hashes(&node, 20);
+    let endless = endless_query(&node);
+    let mut other = node.client();
     assert_eq!(other.run("FT.SEARCH i * LIMIT 0 2").bytes() / MB, 2);
-    // A client that has closed only its sending side still gets its replies.
-    let mut half_closed = node.client();
-    half_closed.say("FT.SEARCH i * LIMIT 0 20 TIMEOUT 1500; PING");
-    half_closed
-        .split_writer()
-        .shutdown(Shutdown::Write)
-        .unwrap();
-    assert_error(half_closed.receive().unwrap(), "Timeout limit");
-    half_closed.hears("PONG");
-    drop(endless);
+    assert_error(other.call(&words(WAITING_QUERY)), "Timeout limit");
+    reset(endless);
     assert_eq!(other.run("FT.SEARCH i * LIMIT 0 20").bytes() / MB, 20);
     assert_eq!(node.info("cmdstat_ft.aggregate"), None);
+}
+
+#[test]
+fn a_client_that_ends_its_input_during_a_query_gets_its_replies_and_no_other_byte() {
+    let (_shared, temp) = (shared(), tempfile::tempdir().unwrap());
+    let node = small_node(temp.path());
+    large_hashes(&node, 20);
+    let _endless = endless_query(&node);
+    let mut client = node.client();
+    let mut socket = client.split_writer();
+    sockopt::set_socket_oobinline(&socket, true).unwrap();
+    client.say(&format!("{WAITING_QUERY}; INCR n"));
+    socket.shutdown(Shutdown::Write).unwrap();
+    let mut received = String::new();
+    socket.read_to_string(&mut received).unwrap();
+    assert_eq!(received, "-Timeout limit was reached\r\n:1\r\n");
+}
+
+#[test]
+fn a_write_behind_a_query_is_applied_after_its_client_has_gone() {
+    let (_shared, temp) = (shared(), tempfile::tempdir().unwrap());
+    let node = small_node(temp.path());
+    large_hashes(&node, 20);
+    let _endless = endless_query(&node);
+    for (key, leave) in [("closed", drop as fn(Client)), ("reset", reset)] {
+        let mut client = node.client();
+        let waits = node.info_number("read_memory_waits");
+        client.say(&format!("CLIENT REPLY OFF; {WAITING_QUERY}; SET {key} 1"));
+        until("the query waits", || {
+            node.info_number("read_memory_waits") > waits
+        });
+        leave(client);
+        until(&format!("the key '{key}' is set"), || {
+            node.client().call(&["EXISTS", key]) == Reply::Int(1)
+        });
+    }
 }
 
 #[test]

@@ -2,10 +2,10 @@
 
 use tokio::time::Instant;
 
+use super::Connection;
 use super::batch::Batch;
 use super::slots::Hold;
 use super::socket::Disconnected;
-use super::{Connection, HALF_CLOSE_GRACE};
 use crate::server::proposed::BatchError;
 use crate::server::replies::OWN_BYTES;
 
@@ -32,7 +32,10 @@ impl Connection {
                 .reader
                 .read_some(&mut self.session, requests, may_inline);
             let (mut left, replies) = if has_query {
-                Box::pin(self.socket.while_connected(read, HALF_CLOSE_GRACE)).await?
+                match Box::pin(self.socket.while_connected(read)).await? {
+                    Some(answered) => answered,
+                    None => return Ok(()),
+                }
             } else {
                 read.await
             };

@@ -24,7 +24,7 @@ use kvd_core::resp::OutputBuffer;
 use tokio::io::{AsyncReadExt as _, AsyncWrite as _, AsyncWriteExt as _};
 use tokio::time::{Instant, timeout, timeout_at};
 
-use crate::env::{self, Stream};
+use crate::env::Stream;
 use crate::metrics::Metrics;
 use crate::server::clients::{ClientEntry, Clients};
 
@@ -68,8 +68,8 @@ pub(super) struct Socket {
     mode: InputMode,
     /// The client has closed its writing side. It may still read.
     eof: bool,
-    /// See [`env::fully_closed`].
-    has_probed: bool,
+    /// A reply was abandoned, so no later one may be sent.
+    is_broken: bool,
     pub(crate) out: OutputBuffer,
     /// The stream has taken all of `out` but not sent it yet, as happens with TLS.
     unflushed: bool,
@@ -114,7 +114,7 @@ impl Socket {
             query_bytes_max: usize::MAX,
             mode: InputMode::Keep,
             eof: false,
-            has_probed: false,
+            is_broken: false,
             out: OutputBuffer::new(),
             unflushed: false,
         }
@@ -239,6 +239,9 @@ impl Socket {
     /// Ready once some output has moved on. The flush is part of it, so that a blocked flush also
     /// reads ahead, times out and notices a kill.
     fn poll_send(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), Disconnected>> {
+        if self.is_broken {
+            return Poll::Ready(Err(Disconnected));
+        }
         let writes = !self.out.is_empty();
         if writes {
             ready!(self.poll_write(cx))?;
@@ -402,34 +405,32 @@ impl Socket {
         }
     }
 
-    /// Drops `work` if the client is killed, or `grace` after it has closed both sides. It reads only
-    /// a little ahead, so that a long pipeline keeps its backpressure.
+    /// Drops `work` once its reply cannot be delivered. A kill is an error. A broken stream gives
+    /// `None`, since the requests that have arrived must still be executed.
+    ///
+    /// An end of input drops nothing: TCP does not show whether that client still reads.
     pub(super) async fn while_connected<T>(
         &mut self,
         work: impl Future<Output = T>,
-        grace: Duration,
-    ) -> Result<T, Disconnected> {
+    ) -> Result<Option<T>, Disconnected> {
         let gone = async {
             tokio::time::sleep(READ_AHEAD_AFTER).await;
-            while !self.eof {
-                let bytes_max = INPUT_KEPT.min(self.query_bytes_max / 2);
-                if self
-                    .transfer(self.unprocessed_bytes() < bytes_max)
-                    .await
-                    .is_err()
-                {
-                    return;
-                }
+            // Read only a little ahead, so that a long pipeline keeps its backpressure.
+            let bytes_max = INPUT_KEPT.min(self.query_bytes_max / 2);
+            while !self.is_broken {
+                let read_ahead = self.unprocessed_bytes() < bytes_max;
+                self.is_broken = self.transfer(read_ahead).await.is_err();
             }
-            tokio::time::sleep(grace).await;
-            let probes = !std::mem::replace(&mut self.has_probed, true);
-            env::fully_closed(&self.stream, probes).await;
         };
         tokio::select! {
             biased;
-            done = work => Ok(done),
-            () = gone => Err(Disconnected),
+            done = work => return Ok(Some(done)),
+            () = gone => {}
         }
+        if self.entry.is_killed() {
+            return Err(Disconnected);
+        }
+        Ok(None)
     }
 
     /// Writes the remaining replies and shuts the stream down.
