@@ -27,6 +27,8 @@ const FIXED_BYTES: usize = 48;
 pub(crate) struct CursorOptions {
     pub(super) count: usize,
     pub(super) idle_ms: u64,
+    /// The user could not read a further page, so the first one must have all rows.
+    pub(crate) is_one_page: bool,
 }
 
 /// Keeps the later rows of one query.
@@ -107,7 +109,8 @@ impl<'a> FirstPage<'a> {
     }
 
     pub(super) fn add(&mut self, row: Fields) -> Result<(), Reply> {
-        let count = self.options.map_or(0, |options| options.count);
+        let paged = self.options.filter(|options| !options.is_one_page);
+        let count = paged.map_or(0, |options| options.count);
         if self.has_more || count > 0 && (self.rows.len() == count || self.bytes >= PAGE_BYTES_MAX)
         {
             return self.keep_for_later(row);
@@ -118,7 +121,7 @@ impl<'a> FirstPage<'a> {
         self.bytes += FIXED_BYTES + sizes.sum::<usize>();
         self.rows.push(row);
         if self.bytes > self.bytes_max {
-            if self.options.is_none() || self.rows.len() == 1 {
+            if paged.is_none() || self.rows.len() == 1 {
                 return refusal(format!(
                     "ERR the aggregation needs more than {} bytes",
                     self.bytes_max
@@ -141,7 +144,7 @@ impl<'a> FirstPage<'a> {
 
     pub(super) fn finish(self, total: u64, schema: &Arc<Schema>, protocol: Protocol) -> Reply {
         let page = reply_of(total, self.rows.into_iter().map(pairs), protocol);
-        let Some(CursorOptions { count, idle_ms }) = self.options else {
+        let Some(CursorOptions { count, idle_ms, .. }) = self.options else {
             return page;
         };
         let paging = Paging {

@@ -2,6 +2,9 @@
 //!
 //! A cursor is out of the table while it is read. If anything fails it stays out, so that the next
 //! read gets an error instead of a result with a gap.
+//!
+//! Some programs take the first page and abandon the cursor. When a user has no place left, or the
+//! spool has no space, the user's oldest unread cursor makes room.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, VecDeque};
@@ -36,18 +39,52 @@ type CursorKey = (Bytes, u64);
 #[derive(new)]
 pub(crate) struct Cursors {
     spool: Option<Arc<ReplySpool>>,
-    /// Each with the time at which it expires.
     #[new(default)]
-    open: Mutex<BTreeMap<CursorKey, (Instant, Cursor)>>,
+    open: Mutex<BTreeMap<CursorKey, Cursor>>,
     /// By user. A cursor also holds its place while it is written or read.
     #[new(default)]
     places: Mutex<BTreeMap<Bytes, Arc<Semaphore>>>,
 }
 
-pub(super) struct Cursor {
-    key: CursorKey,
+struct Cursor {
     paging: Paging,
     rows: StoredRows,
+    /// `None` until its id is sent.
+    idle_since: Option<Instant>,
+    /// `None` after the first FT.CURSOR READ.
+    unread_since: Option<Instant>,
+}
+
+impl Cursor {
+    fn has_expired(&self) -> bool {
+        self.idle_since
+            .is_some_and(|since| since.elapsed() >= self.paging.idle_max)
+    }
+}
+
+/// The cursor of a query that may still run again. Dropping this closes it, unless it was kept.
+pub(super) struct NewCursor {
+    cursors: Arc<Cursors>,
+    key: Option<CursorKey>,
+}
+
+impl NewCursor {
+    /// The client gets its id.
+    pub(super) fn keep(mut self) {
+        if let Some(key) = self.key.take()
+            && let Some(cursor) = self.cursors.open.locked().get_mut(&key)
+        {
+            cursor.idle_since = Some(Instant::now());
+        }
+    }
+}
+
+impl Drop for NewCursor {
+    fn drop(&mut self) {
+        if let Some(key) = &self.key {
+            self.cursors.open.locked().remove(key);
+        }
+    }
 }
 
 /// Rows in RESP3: first those in the decoder, and last those in the tail.
@@ -60,15 +97,15 @@ struct StoredRows {
     _place: Option<OwnedSemaphorePermit>,
 }
 
-/// Takes the rows of one query. The query may run again, so only [`Cursors::open`] publishes them.
+/// Takes the rows of one query.
 #[derive(new)]
 pub(super) struct CursorWriter<'a> {
-    cursors: &'a Cursors,
+    cursors: &'a Arc<Cursors>,
     user: &'a Bytes,
     #[new(default)]
     rows: RefCell<StoredRows>,
     #[new(default)]
-    pub(super) finished: RefCell<Option<Cursor>>,
+    pub(super) finished: RefCell<Option<NewCursor>>,
 }
 
 impl CursorSink for CursorWriter<'_> {
@@ -86,7 +123,7 @@ impl CursorSink for CursorWriter<'_> {
             .filter(|_| rows.tail.len() >= PIECE_BYTES)
         {
             let piece = std::mem::take(&mut rows.tail);
-            match allowance::excluding(|| spool.write(&piece)) {
+            match allowance::excluding(|| self.cursors.store(spool, &piece, self.user)) {
                 Ok(spooled) => rows.spooled.push_back(spooled),
                 Err(error) => {
                     return refusal(format!("ERR cannot store the rows of the cursor: {error}"));
@@ -97,6 +134,7 @@ impl CursorSink for CursorWriter<'_> {
     }
 
     fn finish(&self, paging: Paging) -> u64 {
+        let mut open = self.cursors.open.locked();
         let key = loop {
             // Some clients keep it in a signed number of 32 bits.
             let id = env::secret_bytes(4)
@@ -104,35 +142,36 @@ impl CursorSink for CursorWriter<'_> {
                 .fold(0, |id, byte| id << 8 | u64::from(*byte))
                 >> 1;
             let key = (self.user.clone(), id);
-            if id != 0 && !self.cursors.open.locked().contains_key(&key) {
+            if id != 0 && !open.contains_key(&key) {
                 break key;
             }
         };
-        self.finished
-            .borrow_mut()
-            .insert(Cursor {
-                key,
-                paging,
-                rows: self.rows.take(),
-            })
-            .key
-            .1
+        let id = key.1;
+        let cursor = Cursor {
+            paging,
+            rows: self.rows.take(),
+            idle_since: None,
+            unread_since: Some(Instant::now()),
+        };
+        open.insert(key.clone(), cursor);
+        drop(open);
+        self.finished.replace(Some(NewCursor {
+            cursors: self.cursors.clone(),
+            key: Some(key),
+        }));
+        id
     }
 }
 
 impl Cursors {
-    pub(super) fn open(&self, cursor: Cursor) {
-        let expires = Instant::now() + cursor.paging.idle_max;
-        self.open
-            .locked()
-            .insert(cursor.key.clone(), (expires, cursor));
-    }
-
     fn take_place(&self, user: &Bytes) -> Result<OwnedSemaphorePermit, Reply> {
         let mut places = self.places.locked();
         let own = places
             .entry(user.clone())
             .or_insert_with(|| Arc::new(Semaphore::new(USER_CURSORS_MAX)));
+        if own.available_permits() == 0 {
+            allowance::excluding(|| self.close_oldest_unread(user, |_| true));
+        }
         own.clone().try_acquire_owned().or_else(|_| {
             refusal(format!(
                 "ERR too many open cursors: the limit is {USER_CURSORS_MAX} for each user"
@@ -140,12 +179,38 @@ impl Cursors {
         })
     }
 
+    fn store(
+        &self,
+        spool: &Arc<ReplySpool>,
+        piece: &OutputBuffer,
+        user: &Bytes,
+    ) -> io::Result<SpooledPiece> {
+        loop {
+            match spool.write(piece) {
+                Err(error)
+                    if error.kind() == io::ErrorKind::StorageFull
+                        && self.close_oldest_unread(user, |rows| !rows.spooled.is_empty()) => {}
+                written => return written,
+            }
+        }
+    }
+
+    /// Closes the user's oldest unread cursor among those that `make_room`. Returns whether it has one.
+    fn close_oldest_unread(&self, user: &Bytes, make_room: fn(&StoredRows) -> bool) -> bool {
+        let mut open = self.open.locked();
+        let oldest = open
+            .range((user.clone(), 0)..=(user.clone(), u64::MAX))
+            .filter(|(_, cursor)| make_room(&cursor.rows))
+            .filter_map(|((_, id), cursor)| Some((cursor.unread_since?, *id)))
+            .min();
+        oldest.is_some_and(|(_, id)| open.remove(&(user.clone(), id)).is_some())
+    }
+
     /// Frees the space of expired cursors, for ever.
     pub(super) async fn expire(self: Arc<Self>) {
         loop {
             sleep(EXPIRY_INTERVAL).await;
-            let now = Instant::now();
-            self.open.locked().retain(|_, (expires, _)| *expires > now);
+            self.open.locked().retain(|_, cursor| !cursor.has_expired());
             self.places
                 .locked()
                 .retain(|_, own| own.available_permits() < USER_CURSORS_MAX);
@@ -158,12 +223,10 @@ impl Cursors {
         session: &Session,
         request: CursorRequest,
     ) -> Result<Reply, Reply> {
+        let key = |id| (session.login.name.clone(), id);
         let take = |id| {
-            let (expires, cursor) = self
-                .open
-                .locked()
-                .remove(&(session.login.name.clone(), id))?;
-            (expires > Instant::now()).then_some(cursor)
+            let cursor = self.open.locked().remove(&key(id));
+            cursor.filter(|cursor| !cursor.has_expired())
         };
         let (id, count) = match request {
             CursorRequest::Delete { id } => {
@@ -188,7 +251,9 @@ impl Cursors {
             return Ok(cursor.paging.reply(rows, 0, session.protocol));
         }
         let reply = cursor.paging.reply(rows, id, session.protocol);
-        self.open(cursor);
+        cursor.idle_since = Some(Instant::now());
+        cursor.unread_since = None;
+        self.open.locked().insert(key(id), cursor);
         Ok(reply)
     }
 }

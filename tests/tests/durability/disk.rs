@@ -15,7 +15,7 @@ const VOLUME_BYTES: u64 = 256 * MIB;
 const FILLER_BYTES: u64 = 160 * MIB;
 
 /// A node whose volume holds only the folder `root`, whatever else the machine writes.
-pub(super) fn on_volume(root: &Path, name: &str, free_bytes_min: u64) -> Node {
+pub(crate) fn on_volume(root: &Path, name: &str, free_bytes_min: u64) -> Node {
     Node::new(root, name, "redb")
         .with(&["--min-free-bytes", &free_bytes_min.to_string()])
         .env("LD_PRELOAD", text(&preload("small_volume")))
@@ -24,7 +24,7 @@ pub(super) fn on_volume(root: &Path, name: &str, free_bytes_min: u64) -> Node {
 }
 
 /// Allocates disk space at once, without writing.
-pub(super) fn fill(path: &Path) {
+pub(crate) fn fill(path: &Path) {
     let file = File::create(path).unwrap();
     rustix::fs::fallocate(&file, rustix::fs::FallocateFlags::empty(), 0, FILLER_BYTES).unwrap();
 }

@@ -19,7 +19,7 @@ use crate::access::{Access, Caller};
 use crate::node::Reading;
 use crate::push::ScriptReads;
 use crate::scripting::{self, ScriptContext, Scripts};
-use crate::server::cursors::{Cursor, CursorWriter, Cursors};
+use crate::server::cursors::{CursorWriter, Cursors, NewCursor};
 use crate::server::host::Host;
 use crate::server::replies::{Collector, HeldReply, ReplyStore};
 use crate::server::request::Request;
@@ -36,7 +36,7 @@ pub(super) struct Seen {
     /// Why the first request, or the transaction, has to run again.
     pub(super) obstacle: Option<Obstacle>,
     pub(super) script_reads: ScriptReads,
-    pub(super) cursors: Vec<Cursor>,
+    pub(super) cursors: Vec<NewCursor>,
     pub(super) missed: Vec<(Db, Bytes)>,
     pub(super) replies: Vec<HeldReply>,
     pub(super) lookups: Lookups,

@@ -260,7 +260,7 @@ impl Reader {
                 Ok(seen) => {
                     session.tracker.note_script_reads(&seen.script_reads);
                     for cursor in seen.cursors {
-                        self.cursors().open(cursor);
+                        cursor.keep();
                     }
                     self.metrics.looked_up(seen.lookups);
                     for (db, key) in &seen.missed {

@@ -1,9 +1,10 @@
 //! The cursors of FT.AGGREGATE.
 
 use kvd::resp::Reply;
-use kvd_tests::{Client, cluster, shared, until};
+use kvd_tests::{Client, assert_error, cluster, shared, until, words};
 
 use crate::dialogue::Dialogue as _;
+use crate::durability::disk::on_volume;
 
 const OPEN: &str = "FT.AGGREGATE i * LOAD * WITHCURSOR COUNT 100";
 const DOCUMENTS: usize = 500;
@@ -17,11 +18,15 @@ fn fill(client: &mut Client) {
 
 /// The rows, and the id.
 fn page(client: &mut Client, request: &str) -> (Vec<Reply>, i64) {
-    match &client.run(request) {
+    split(&client.run(request))
+}
+
+fn split(page: &Reply) -> (Vec<Reply>, i64) {
+    match page {
         Reply::Array(parts) if let [Reply::Array(rows), Reply::Int(id)] = &parts[..] => {
             (rows[1..].to_vec(), *id)
         }
-        other => panic!("{request}: {other:?}"),
+        other => panic!("no page: {other:?}"),
     }
 }
 
@@ -81,21 +86,87 @@ fn a_cursor_that_is_gone_or_anothers_is_an_error() {
     node.client().asks(&read(id), "-Cursor");
 }
 
+const CURSORS_MAX: usize = 1024;
+const OPEN_SHORT: &str = "FT.AGGREGATE i * LOAD 1 n WITHCURSOR COUNT 2";
+
+fn fill_short(client: &mut Client) {
+    client.asks("FT.CREATE i SCHEMA n NUMERIC", "OK");
+    (0..9).for_each(|n| client.asks(&format!("HSET d:{n} n {n}"), "1"));
+}
+
+fn can_read(client: &mut Client, id: i64) -> bool {
+    !client
+        .call(&["FT.CURSOR", "READ", "i", &id.to_string()])
+        .is_error()
+}
+
+#[test]
+fn the_oldest_unread_cursor_of_the_same_user_makes_room() {
+    let (_shared, temp) = (shared(), tempfile::tempdir().unwrap());
+    let node = &cluster(temp.path(), &["redb"])[0];
+    let (mut client, mut other) = (node.client(), node.client());
+    fill_short(&mut client);
+    other.asks("ACL SETUSER u on nopass ~* +@read; AUTH u any", "OK; OK");
+    let (_, of_other) = page(&mut other, OPEN_SHORT);
+    let (_, in_use) = page(&mut client, OPEN_SHORT);
+    assert!(can_read(&mut client, in_use));
+
+    let ids: Vec<_> = (0..1100).map(|_| page(&mut client, OPEN_SHORT).1).collect();
+    for (newer, id) in ids.into_iter().rev().enumerate() {
+        assert_eq!(can_read(&mut client, id), newer < CURSORS_MAX - 1);
+    }
+    assert_error(client.call(&words(OPEN_SHORT)), "too many open cursors");
+    assert!(can_read(&mut client, in_use) && can_read(&mut other, of_other));
+}
+
 #[test]
 fn the_limit_of_cursors_holds_within_one_transaction() {
     let (_shared, temp) = (shared(), tempfile::tempdir().unwrap());
     let node = &cluster(temp.path(), &["redb"])[0];
     let mut client = node.client();
-    client.asks(
-        "FT.CREATE i SCHEMA n NUMERIC; HSET a n 1; HSET b n 2; MULTI",
-        "OK; 1; 1; OK",
-    );
-    (0..1030).for_each(|_| client.asks("FT.AGGREGATE i * WITHCURSOR COUNT 1", "QUEUED"));
+    fill_short(&mut client);
+    client.asks("MULTI", "OK");
+    (0..1030).for_each(|_| client.asks(OPEN_SHORT, "QUEUED"));
     let Reply::Array(replies) = client.run("EXEC") else {
         panic!("not executed")
     };
-    assert_eq!(
-        replies.iter().filter(|reply| !reply.is_error()).count(),
-        1024
-    );
+    assert_eq!(replies.len(), 1030);
+    for (newer, reply) in replies.iter().rev().enumerate() {
+        assert_eq!(can_read(&mut client, split(reply).1), newer < CURSORS_MAX);
+    }
+}
+
+#[test]
+fn unread_cursors_make_room_on_the_disk() {
+    let (_shared, temp) = (shared(), tempfile::tempdir().unwrap());
+    let mut node = on_volume(temp.path(), "node", 176 << 20);
+    node.start();
+    let mut client = node.client();
+    fill_short(&mut client);
+    for n in 0..9 {
+        let set = ["HSET", &format!("d:{n}"), "pad", &"x".repeat(200_000)];
+        assert_eq!(client.call(&set), Reply::Int(1));
+    }
+    let open = |_| page(&mut client, "FT.AGGREGATE i * LOAD * WITHCURSOR COUNT 1").1;
+    let ids: Vec<_> = (0..60).map(open).collect();
+    assert!(!can_read(&mut client, ids[0]) && can_read(&mut client, ids[59]));
+}
+
+#[test]
+fn a_user_who_cannot_read_a_cursor_gets_the_whole_result() {
+    let (_shared, temp) = (shared(), tempfile::tempdir().unwrap());
+    let node = &cluster(temp.path(), &["redb"])[0];
+    fill_short(&mut node.client());
+    for (rules, rows) in [
+        ("", 9),
+        (" +ft.cursor|del", 9),
+        (" (~other:* +ft.cursor)", 9),
+        (" +ft.cursor|read", 2),
+    ] {
+        let mut client = node.client();
+        let user = format!("ACL SETUSER u reset on nopass ~* +ft.aggregate{rules}; AUTH u any");
+        client.asks(&user, "OK; OK");
+        let (first, id) = page(&mut client, OPEN_SHORT);
+        assert_eq!((first.len(), id == 0), (rows, rows == 9), "{rules}");
+    }
 }

@@ -79,6 +79,9 @@ pub static ACCESS_CHECK: Spec = row("ft._check", -2, check_access).flags(Flags::
 /// Runs after FT.DROPINDEX with DD, until the documents are gone.
 pub static DELETION_WAIT: Spec = row("ft._wait", -2, await_deletion);
 
+/// The request whose permission the later pages of a cursor need.
+pub(super) const CURSOR_READ: &[&[u8]] = &[b"FT.CURSOR", b"READ"];
+
 const fn row(name: &'static str, arity: i32, function: QueryFn) -> Spec {
     Spec::read(name, arity, without_client)
         .query(function)
@@ -190,7 +193,10 @@ fn search(call: &Call<'_>, view: &View<'_>, context: QueryContext<'_>) -> Attemp
 
 fn aggregate(call: &Call<'_>, view: &View<'_>, context: QueryContext<'_>) -> Attempt {
     let index = context.open(call, view)?;
-    let request = Aggregate::parse(&call.args[2..], &index.schema)?;
+    let mut request = Aggregate::parse(&call.args[2..], &index.schema)?;
+    if let Some(cursor) = &mut request.cursor {
+        cursor.is_one_page = check_user(context.user, CURSOR_READ, &index.schema).is_err();
+    }
     let budget = context.budget(request.timeout_ms);
     let run = || {
         search::aggregate(

@@ -84,7 +84,7 @@ fn parse_cursor(args: &[&[u8]]) -> Result<CursorRequest, Reply> {
 
 /// Fails if the user has lost its access to the index since it opened the cursor.
 pub fn check_cursor_access(user: Option<&User>, paging: &Paging) -> Result<(), Reply> {
-    super::query::check_user(user, &[b"FT.CURSOR", b"READ"], &paging.schema)
+    super::query::check_user(user, super::query::CURSOR_READ, &paging.schema)
 }
 
 /// Redis's settings, with the values that describe kvd.
