@@ -55,6 +55,9 @@ pub const WORK_LEVEL: u16 = 11;
 /// Search indexes have their second format, and JSON paths and imports follow Redis more closely.
 pub const SEARCH_LEVEL: u16 = 11;
 
+/// A step of the search indexes can leave the refills out, or discard them.
+pub const REFILL_CONTROL_LEVEL: u16 = 12;
+
 /// RESTORE reads a document's arrays of bfloat16, and gives narrow floats the digits that Redis shows.
 pub(crate) const NARROW_FLOATS_LEVEL: u16 = 12;
 

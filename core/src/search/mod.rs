@@ -43,7 +43,8 @@ pub use info::create_args;
 pub use manage::{Recipe, recipes};
 #[doc(hidden)]
 pub use query::fuzz::fuzz_queries;
+pub use refill::PendingRefill;
 pub(crate) use results::search;
 pub(crate) use rows::aggregate;
 pub(crate) use upkeep::follow;
-pub use upkeep::{Expiry, next_step_ms, remove_due};
+pub use upkeep::{Expiry, IndexBacklog, StepScope, remove_due};

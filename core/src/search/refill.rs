@@ -3,12 +3,43 @@
 //! The old index answers meanwhile, and writes go to both. The refill takes the old index's documents
 //! in their order, so it scans no other keys. A database refills one index at a time, to spare the disk.
 
+use super::arguments::shown;
 use super::catalog::{Catalog, Definition};
 use super::index::{DOCUMENTS, Index, Summary, terms};
 use super::schema::Format;
 use super::upkeep::{DOCUMENT_WORK, DOCUMENTS_PER_ROUND, STEP_WORK, reconcile_key};
 use crate::keyspace::{Failure, Txn, View};
 use crate::work::uncounted;
+
+/// The second format stores the position of each word twice, in one or two bytes.
+const BYTES_PER_POSITION: u64 = 3;
+
+/// A refill that runs, or is the next of its database.
+#[derive(Debug, Clone)]
+pub struct PendingRefill {
+    /// The name of the index, shortened for a message.
+    pub name: String,
+    pub has_begun: bool,
+    /// An estimate of the pages that it has yet to write.
+    pub bytes_left: u64,
+}
+
+impl PendingRefill {
+    pub(super) fn read(view: &View<'_>, definition: &Definition) -> Result<Self, Failure> {
+        let old = Index::open(view, definition.number)?;
+        let bytes = old.page_bytes() + BYTES_PER_POSITION * old.counters.total_length;
+        let documents = old.len(DOCUMENTS);
+        let copied = match &definition.refill {
+            Some(refill) => Index::open(view, refill.number)?.len(DOCUMENTS),
+            None => 0,
+        };
+        Ok(PendingRefill {
+            name: shown(&definition.name),
+            has_begun: definition.refill.is_some(),
+            bytes_left: bytes.div_ceil(documents.max(1)) * documents.saturating_sub(copied),
+        })
+    }
+}
 
 /// The index whose refill takes the next step.
 pub(super) fn next(catalog: &Catalog, level: u16) -> Option<&Definition> {
@@ -102,4 +133,19 @@ pub(super) fn abandon(txn: &mut Txn<'_>, definition: &mut Definition) -> Result<
         .refill
         .take()
         .map_or(Ok(()), |refill| txn.discard_index(refill.number))
+}
+
+/// Gives the space of all running refills back. A later step begins them again.
+pub(super) fn discard_all(txn: &mut Txn<'_>) -> Result<(), Failure> {
+    for db in txn.indexed_databases() {
+        txn.in_database(db, |txn| {
+            let mut catalog = Catalog::edit(txn)?;
+            for definition in &mut catalog.indexes {
+                abandon(txn, definition)?;
+            }
+            catalog.write(txn);
+            Ok::<_, Failure>(())
+        })?;
+    }
+    Ok(())
 }

@@ -7,8 +7,9 @@ use super::catalog::{Catalog, Definition, Status};
 use super::content::Content;
 use super::document::{Document, Effort};
 use super::index::{IDS, Index};
-use super::refill;
+use super::refill::{self, PendingRefill};
 use crate::keyspace::{Failure, RecordMeta, Txn, View};
+use crate::level::REFILL_CONTROL_LEVEL;
 use crate::work::uncounted;
 
 /// The work of passing a record in a scan. A unit takes about a quarter of a microsecond.
@@ -144,16 +145,74 @@ pub fn remove_due(txn: &mut Txn<'_>, from_ms: u64, max: usize) -> Result<Expiry,
     })
 }
 
-/// The replicated time from which [`step`] has work. With `may_grow` false, fills do not count.
-pub fn next_step_ms(view: &View<'_>, level: u16, may_grow: bool) -> Result<Option<u64>, Failure> {
-    let mut times = Vec::new();
-    for view in view.databases_in_use()? {
-        let catalog = Catalog::read(&view)?;
-        let indexes = catalog.indexes.iter();
-        times.extend(indexes.filter_map(|index| step_ms(index, may_grow)).min());
-        times.extend((may_grow && refill::next(&catalog, level).is_some()).then_some(0));
+/// What a step may do. The leader chooses by the members' disk space, and logs the value.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum StepScope {
+    /// Only empty or discard a dropped index.
+    Removals = 0,
+    /// Also fill or refill an index.
+    All = 1,
+    /// Everything but a refill. From [`REFILL_CONTROL_LEVEL`] on.
+    WithoutRefills = 2,
+    /// Discard what the running refills have built. From [`REFILL_CONTROL_LEVEL`] on.
+    DiscardRefills = 3,
+}
+
+impl StepScope {
+    /// The meaning of a logged byte at a feature level.
+    pub fn decode(byte: u8, level: u16) -> Self {
+        match byte {
+            1 => StepScope::All,
+            2 if level >= REFILL_CONTROL_LEVEL => StepScope::WithoutRefills,
+            3 if level >= REFILL_CONTROL_LEVEL => StepScope::DiscardRefills,
+            _ => StepScope::Removals,
+        }
     }
-    Ok(times.into_iter().min())
+
+    /// Whether it fills a new or altered index.
+    pub fn has_fills(self) -> bool {
+        matches!(self, StepScope::All | StepScope::WithoutRefills)
+    }
+}
+
+/// The work that the indexes of all databases have left.
+#[derive(Debug, Default)]
+pub struct IndexBacklog {
+    /// The replicated time from which a dropped index needs a step.
+    pub removal_ms: Option<u64>,
+    pub has_fill: bool,
+    /// At most one for each database.
+    pub refills: Vec<PendingRefill>,
+}
+
+impl IndexBacklog {
+    pub fn read(view: &View<'_>, level: u16) -> Result<Self, Failure> {
+        let mut backlog = IndexBacklog::default();
+        for view in view.databases_in_use()? {
+            let catalog = Catalog::read(&view)?;
+            let removals = catalog
+                .indexes
+                .iter()
+                .filter_map(|index| step_ms(index, false));
+            backlog.removal_ms = removals.chain(backlog.removal_ms).min();
+            backlog.has_fill |= catalog.visible().any(|index| index.is_filling);
+            if let Some(index) = refill::next(&catalog, level) {
+                backlog.refills.push(PendingRefill::read(&view, index)?);
+            }
+        }
+        Ok(backlog)
+    }
+
+    /// Whether a step would have work at the replicated time `now_ms`.
+    pub fn needs_step(&self, scope: StepScope, now_ms: u64) -> bool {
+        let has_removal = self.removal_ms.is_some_and(|at| at <= now_ms);
+        match scope {
+            StepScope::Removals => has_removal,
+            StepScope::WithoutRefills => has_removal || self.has_fill,
+            StepScope::All => has_removal || self.has_fill || !self.refills.is_empty(),
+            StepScope::DiscardRefills => self.refills.iter().any(|refill| refill.has_begun),
+        }
+    }
 }
 
 fn step_ms(index: &Definition, may_grow: bool) -> Option<u64> {
@@ -166,19 +225,22 @@ fn step_ms(index: &Definition, may_grow: bool) -> Option<u64> {
 
 /// Takes one bounded step for an index that is being filled, emptied or discarded. Those alternate,
 /// so that a small one does not wait for a large one.
-pub(crate) fn step(txn: &mut Txn<'_>, may_grow: bool) -> Result<(), Failure> {
+pub(crate) fn step(txn: &mut Txn<'_>, scope: StepScope) -> Result<(), Failure> {
+    if scope == StepScope::DiscardRefills {
+        return refill::discard_all(txn);
+    }
     let mut due = Vec::new();
     for db in txn.indexed_databases() {
         let catalog = Catalog::read(&txn.view().select(db)?)?;
         let is_due = |index: &&Definition| {
-            step_ms(index, may_grow).is_some_and(|at| at <= txn.replicated_ms())
+            step_ms(index, scope.has_fills()).is_some_and(|at| at <= txn.replicated_ms())
         };
         due.extend(
             catalog
                 .indexes
                 .iter()
                 .filter(is_due)
-                .chain(refill::next(&catalog, txn.level()).filter(|_| may_grow))
+                .chain(refill::next(&catalog, txn.level()).filter(|_| scope == StepScope::All))
                 .map(|index| (db, index.clone())),
         );
     }

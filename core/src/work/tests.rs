@@ -13,7 +13,7 @@ use crate::keyspace::{Db, Limits, Txn};
 use crate::level::{DOCUMENTS_LEVEL, FEATURE_LEVEL, WORK_LEVEL};
 use crate::resp::Reply;
 use crate::resp::parser::{self, Parsed, RequestParser};
-use crate::search;
+use crate::search::{self, IndexBacklog, StepScope};
 use crate::storage::fixtures::mark;
 use crate::storage::{MemoryEngine, Store};
 
@@ -171,9 +171,15 @@ fn whole_room(txn: &mut Txn<'_>) -> String {
 }
 
 fn step_index(txn: &mut Txn<'_>) -> String {
-    let units = charged(txn, |txn| assert_eq!(step(txn, true).unwrap(), Reply::Ok));
-    let next_ms = search::next_step_ms(&txn.view(), txn.level(), true).unwrap();
-    let state = if next_ms.is_some() { "more" } else { "done" };
+    let units = charged(txn, |txn| {
+        assert_eq!(step(txn, StepScope::All).unwrap(), Reply::Ok)
+    });
+    let backlog = IndexBacklog::read(&txn.view(), txn.level()).unwrap();
+    let state = if backlog.needs_step(StepScope::All, u64::MAX) {
+        "more"
+    } else {
+        "done"
+    };
     format!("{units} {state}")
 }
 

@@ -48,6 +48,7 @@ impl Health {
         problems.extend(slow_disks(members));
         problems.extend(archive_problems(members));
         problems.extend(members.iter().filter_map(Member::backup_problem));
+        problems.extend(members.iter().find_map(Member::refill_problem));
         match problems.is_empty() {
             true if let Some(count) = shards.map(|it| it.shards.len()) => (
                 Health::Healthy,
@@ -161,6 +162,10 @@ impl Member {
     fn backup_problem(&self) -> Option<String> {
         let error = clause(self.details.backup_error.as_ref()?);
         Some(format!("backups fail on {}: {error}", self.name))
+    }
+
+    fn refill_problem(&self) -> Option<String> {
+        self.details.index_refill.as_ref()?.problem()
     }
 
     fn is_low(&self) -> bool {

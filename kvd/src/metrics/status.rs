@@ -43,7 +43,7 @@ pub struct ClusterStatus {
 pub enum Health {
     Healthy,
     /// There is a quorum, but a member is unreachable or far behind, or its disk, a shard,
-    /// the archive or a member's backups have a problem.
+    /// the archive, a member's backups or the refill of an index have a problem.
     Degraded,
     NoQuorum,
     /// The node has not joined a cluster, or was removed from it.
@@ -99,8 +99,40 @@ pub struct Details {
     pub log_sync_ms: Option<u64>,
     /// An unreachable member may have this too, since it reports a hang unasked.
     pub disk_hang: Option<Hang>,
+    /// Only the leader reports it.
+    pub index_refill: Option<IndexRefill>,
     #[serde(flatten)]
     pub gauges: Gauges,
+}
+
+/// A search index of an older format that is being rebuilt, or waits for that.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct IndexRefill {
+    /// The name of the index.
+    pub index: String,
+    /// The new index already takes space.
+    pub has_begun: bool,
+    /// The member that lacks the most disk space for it.
+    pub waits_for: Option<String>,
+    /// How much that member lacks.
+    pub missing_bytes: u64,
+    /// The fill of a new or altered index waits with it.
+    pub holds_fills: bool,
+}
+
+impl IndexRefill {
+    pub(crate) fn problem(&self) -> Option<String> {
+        let member = self.waits_for.as_ref()?;
+        let mib = self.missing_bytes.div_ceil(1 << 20);
+        let mut problem = format!(
+            "the refill of the search index '{}' waits for {mib} MiB more disk space on {member}",
+            self.index
+        );
+        if self.holds_fills {
+            problem += ", and below feature level 12 the fills of other indexes wait with it";
+        }
+        Some(problem)
+    }
 }
 
 /// A call to a member's disk that has not returned.

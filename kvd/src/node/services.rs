@@ -24,6 +24,7 @@ use super::upkeep::archive::Archiver;
 use super::upkeep::budgets::Budgets;
 use super::upkeep::compaction::Compactor;
 use super::upkeep::export::Exporter;
+use super::upkeep::indexes::Indexer;
 use super::upkeep::turns::Turns;
 use super::users::Users;
 use super::write::{Origins, Proposer, ScriptRunner};
@@ -96,6 +97,7 @@ pub(super) struct Services {
     pub(super) membership: Arc<Membership>,
     pub(super) levels: Arc<Levels>,
     pub(super) ticker: Arc<Ticker>,
+    pub(super) indexer: Arc<Indexer>,
     pub(super) announcer: Arc<Announcer>,
     pub(super) greeter: Arc<Greeter>,
     pub(super) turns: Arc<Turns>,
@@ -171,6 +173,7 @@ impl Services {
             proposer.clone(),
             levels.clone(),
         ));
+        let indexer = Arc::new(Indexer::new(core.clone(), time.clone(), proposer.clone()));
         let announcer = Arc::new(Announcer::new(
             core.clone(),
             proposer.clone(),
@@ -196,6 +199,7 @@ impl Services {
             barrier.clone(),
             metrics.clone(),
             archiver.clone(),
+            indexer.clone(),
         ));
         let shard = Arc::new(ShardNode::new(
             core.clone(),
@@ -224,6 +228,7 @@ impl Services {
             membership,
             levels,
             ticker,
+            indexer,
             announcer,
             greeter,
             turns,

@@ -73,6 +73,10 @@ impl<'a> Index<'a> {
         Ok(Index { trees, counters })
     }
 
+    pub(super) fn page_bytes(&self) -> u64 {
+        self.trees.page_bytes()
+    }
+
     /// The changes, for `Txn::save_index`.
     pub(super) fn finish(mut self) -> Edit {
         self.trees.set_attributes(&self.counters.encode());

@@ -13,6 +13,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kvd_core::crash_point;
+use kvd_core::keyspace::{Failure, View};
 use kvd_core::level::FIRST_LEVEL;
 use kvd_core::resp::Reply;
 use kvd_core::storage::{self, ErrorKind};
@@ -31,7 +32,7 @@ use super::messages::{Request, Response};
 use super::setup::OnFatal;
 use super::timeouts::peer_timeout;
 use crate::config::Values;
-use crate::env::{Env, Watched as _};
+use crate::env::{self, Env, Watched as _};
 use crate::exit_code;
 use crate::outcome;
 use crate::raft::apply::scripts::rehearsal::batch_time;
@@ -330,6 +331,19 @@ impl Core {
             }
             deadline = Instant::now() + self.peer_timeout();
         }
+    }
+
+    /// Reads the applied state on a worker, without a barrier. `None` if that fails.
+    pub(super) async fn read_state<T: Send + 'static>(
+        &self,
+        read: impl FnOnce(&View<'_>) -> Result<T, Failure> + Send + 'static,
+    ) -> Option<T> {
+        let store = self.machine.store().clone();
+        let result = env::blocking(&*self.env.workers, move || {
+            let state = store.read().ok()?;
+            read(&View::new(&state, 0, 0).ok()?).ok()
+        });
+        result.await.flatten()
     }
 
     /// Handles a failed engine read. An I/O error or corruption would recur, so the node stops. The

@@ -1,5 +1,9 @@
 //! The disk guard's arithmetic: how much space is left once everything admitted is written.
 
+use serde::{Deserialize, Serialize};
+
+use super::{FLOOR_MAX, FLOOR_MIN};
+
 /// The disk space that an admitted byte may take in the engine: itself, and padding or the old copy.
 const ENGINE_AMPLIFICATION: u64 = 2;
 
@@ -30,7 +34,41 @@ pub(in crate::node) struct Budget {
     pub(super) unflushed: u64,
 }
 
+/// The space that a member has for work that can wait. Members report it to the leader.
+#[derive(Debug, Clone, Copy, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(in crate::node) struct DiskRoom {
+    /// What is left before clients are refused, as last measured.
+    pub(in crate::node) spare_bytes: u64,
+    /// The part of that which unflushed writes or a running compaction may still take.
+    pub(in crate::node) pending_bytes: u64,
+    /// What such work must leave to clients.
+    pub(in crate::node) margin_bytes: u64,
+    /// A compaction holds space, which it will give back.
+    pub(in crate::node) is_compacting: bool,
+}
+
 impl Budget {
+    pub(in crate::node) fn room(&self) -> DiskRoom {
+        DiskRoom {
+            spare_bytes: self.settled(0).saturating_sub(self.floor),
+            pending_bytes: self.settled(0).saturating_sub(self.available(0)),
+            margin_bytes: self.floor.clamp(FLOOR_MIN, FLOOR_MAX),
+            is_compacting: self.compaction_peak > 0,
+        }
+    }
+
+    /// The room of a member that reports only its `free` space, if it is set up like this one.
+    pub(in crate::node) fn room_of_peer(&self, free: u64) -> DiskRoom {
+        let peer = Budget {
+            floor: self.floor,
+            reserve: self.reserve,
+            free,
+            ..Budget::default()
+        };
+        peer.room()
+    }
+
     /// The space left, beyond the engine's reserve, once `extra` more bytes of entries are written.
     pub(in crate::node) fn available(&self, extra: u64) -> u64 {
         self.left(extra, self.reserve, self.floor / 2)

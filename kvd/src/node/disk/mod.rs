@@ -24,7 +24,7 @@ use kvd_core::storage::{Call, Caps, Store};
 use kvd_plugin_api::space;
 use tokio::time::{Instant, sleep};
 
-pub(in crate::node) use self::budget::Budget;
+pub(in crate::node) use self::budget::{Budget, DiskRoom};
 use crate::env::{self, Workers};
 use crate::raft::apply::state_machine::StateMachine;
 use crate::raft::entry::Group;

@@ -143,6 +143,7 @@ impl Lifecycle {
             self.spawn(services.membership.clone().run_intents()),
             self.spawn(services.time.clone().run()),
             self.spawn(services.ticker.clone().run()),
+            self.spawn(services.indexer.clone().run()),
             self.spawn(maintenance.run()),
             self.spawn(self.clone().greet(services.greeter.clone())),
             self.spawn(services.barrier.clone().run_freshness()),

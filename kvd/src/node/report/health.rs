@@ -23,12 +23,14 @@ use crate::metrics::status::{
     ClusterStatus, Commands, Details, Disk, Election, Hang, Health, Member, Role,
 };
 use crate::node::core::{Core, Leadership};
+use crate::node::disk::DiskRoom;
 use crate::node::messages::Response;
 use crate::node::peer::status::{ask_status, deadline};
 use crate::node::read::Barrier;
 use crate::node::setup::NodeMetrics;
 use crate::node::types::MemberStatus;
 use crate::node::upkeep::archive::{self, Archiver};
+use crate::node::upkeep::indexes::Indexer;
 use crate::raft::NodeId;
 
 const ELECTIONS_KEPT: usize = 10;
@@ -43,6 +45,7 @@ struct Report {
     matched: BTreeMap<NodeId, u64>,
     elections: VecDeque<Election>,
     archive_progress: Option<archive::Progress>,
+    room: Option<DiskRoom>,
 }
 
 /// The status of a node that belongs to no cluster.
@@ -70,6 +73,7 @@ pub(in crate::node) struct Reporter {
     barrier: Arc<Barrier>,
     metrics: Arc<NodeMetrics>,
     archiver: Option<Arc<Archiver>>,
+    indexer: Arc<Indexer>,
     /// The most recent elections, newest first.
     #[new(default)]
     elections: Mutex<VecDeque<Election>>,
@@ -221,6 +225,7 @@ impl Reporter {
                     .cold_replay(self.core.disk.budget().engine),
                 log_sync_ms: self.core.fitness().sync_ms,
                 disk_hang: self.core.vitals.hang(),
+                index_refill: self.indexer.refill(),
                 gauges: *clients.gauges.locked(),
             },
             committed: status.committed.max(status.applied),
@@ -229,6 +234,7 @@ impl Reporter {
                 .collect(),
             elections: self.elections.locked().clone(),
             archive_progress: self.archiver.as_ref().map(|it| it.progress()),
+            room: Some(self.core.disk.budget().room()),
         }
     }
 }

@@ -1,5 +1,4 @@
-//! Proposes the entries that no client asks for: ticks for expiry, the steps of search indexes, and
-//! resets of replicated time.
+//! Proposes the entries that move replicated time: ticks for expiry, and resets.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -8,7 +7,6 @@ use derive_new::new;
 use kvd_core::keyspace::{Failure, View};
 use kvd_core::level::RESET_TIME_LEVEL;
 use kvd_core::resp::{Reply, refusal};
-use kvd_core::search;
 use tokio::time::{Instant, sleep};
 
 use super::{POLL_INTERVAL, Timekeeper};
@@ -16,10 +14,10 @@ use crate::env::Watched as _;
 use crate::node::core::{Core, Leadership};
 use crate::node::membership::feature_level::Levels;
 use crate::node::write::Proposer;
-use crate::raft::apply::entries::batch::{META_INDEX, META_RESET_TIME};
+use crate::outcome;
+use crate::raft::apply::entries::batch::META_RESET_TIME;
 use crate::raft::apply::state_machine::ApplyProgress;
 use crate::raft::entry::GroupBuilder;
-use crate::{env, outcome};
 
 /// The pause between ticks while expiry has a backlog; each tick does a bounded part of it.
 const BACKLOG_TICK_INTERVAL: Duration = Duration::from_millis(1);
@@ -47,8 +45,7 @@ impl Ticker {
     pub(in crate::node) async fn run(self: Arc<Self>) {
         loop {
             let backlog = self.tick_if_needed().await && self.has_expiry_backlog().await;
-            let has_stepped = self.core.machine.has_indexes() && self.step_indexes().await;
-            sleep(if backlog || has_stepped {
+            sleep(if backlog {
                 BACKLOG_TICK_INTERVAL
             } else {
                 TICK_INTERVAL
@@ -61,27 +58,6 @@ impl Ticker {
     pub(in crate::node) async fn tick_if_needed(&self) -> bool {
         let log = |reply: &Reply| tracing::debug!(?reply, "tick refused");
         self.needs_tick().await && self.tick().await.inspect_err(log).is_ok()
-    }
-
-    /// Proposes a step if an index has work left, and returns whether one was applied.
-    async fn step_indexes(&self) -> bool {
-        let Leadership::Mine { term } = self.core.leadership() else {
-            return false;
-        };
-        let (level, may_grow) = (self.core.feature_level(), !self.core.disk.is_below());
-        let Some(at) = self
-            .read_time(move |view| search::next_step_ms(view, level, may_grow))
-            .await
-        else {
-            return false;
-        };
-        if self.time.leader_time(term).await.is_none_or(|now| now < at) {
-            return false;
-        }
-        let mut step = GroupBuilder::internal();
-        step.command(&[META_INDEX, &[may_grow.into()]]);
-        let written = self.proposer.propose(step.finish()).await;
-        written.is_ok_and(|written| written.outcome.replies() == [Reply::Ok])
     }
 
     async fn needs_tick(&self) -> bool {
@@ -158,18 +134,6 @@ impl Ticker {
         if !progress.expiring {
             return None;
         }
-        self.read_time(read).await
-    }
-
-    async fn read_time(
-        &self,
-        read: impl FnOnce(&View<'_>) -> Result<Option<u64>, Failure> + Send + 'static,
-    ) -> Option<u64> {
-        let store = self.core.machine.store().clone();
-        let look = env::blocking(&*self.core.env.workers, move || {
-            let state = store.read().ok()?;
-            read(&View::new(&state, 0, 0).ok()?).ok()?
-        });
-        look.await.flatten()
+        self.core.read_state(read).await.flatten()
     }
 }

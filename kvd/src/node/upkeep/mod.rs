@@ -1,9 +1,10 @@
-//! Background work: checkpoints, merges, log purges, compaction, exports and the archive.
+//! Background work: checkpoints, merges, log purges, compaction, search indexes, exports and the archive.
 
 pub(super) mod archive;
 pub(super) mod budgets;
 pub(super) mod compaction;
 pub(super) mod export;
+pub(super) mod indexes;
 pub(super) mod maintain;
 pub(super) mod merge;
 pub(super) mod turns;

@@ -8,7 +8,7 @@ use super::corpus::{Corpus, serving};
 use crate::dialogue::{Dialogue as _, shown};
 
 /// Writes hashes with so many words that a fill or a deletion takes many steps.
-fn write_long_texts(client: &mut Client, count: usize) {
+pub(super) fn write_long_texts(client: &mut Client, count: usize) {
     let text = Vec::from_iter((0..100).map(|n| format!("w{n}"))).join(" ");
     for n in 0..count {
         let key = format!("long:{n}");

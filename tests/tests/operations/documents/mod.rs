@@ -4,6 +4,7 @@ mod corpus;
 mod cursors;
 mod deferral;
 mod indexes;
+mod refills;
 mod tools;
 
 use kvd_tests::shards::{add, move_slots, start};

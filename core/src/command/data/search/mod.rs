@@ -18,7 +18,7 @@ use crate::level::DOCUMENTS_LEVEL;
 use crate::resp::Reply;
 use crate::search::catalog::Catalog;
 use crate::search::schema::Schema;
-use crate::search::{SearchError, manage, upkeep};
+use crate::search::{SearchError, StepScope, manage, upkeep};
 use crate::storage;
 
 const CREATE_SYNTAX: &str = "name [ON HASH | JSON] [PREFIX count prefix [prefix ...]] [option ...] SCHEMA field [field ...]";
@@ -156,10 +156,10 @@ pub fn deletes_documents(spec: &Spec, args: &[&[u8]]) -> bool {
     spec.is(Role::ChangeIndex) && spec.has(Flags::NO_MULTI) && parse_drop(args) == Ok(true)
 }
 
-/// Takes one step of the work that indexes have left; see `search::next_step_ms`.
-pub fn step(txn: &mut Txn<'_>, may_grow: bool) -> Result<Reply, storage::Error> {
+/// Takes one step of the work that indexes have left; see `search::IndexBacklog`.
+pub fn step(txn: &mut Txn<'_>, scope: StepScope) -> Result<Reply, storage::Error> {
     let (savepoint, db) = (txn.savepoint(), txn.db());
-    match contained(&CREATE, || Ok(upkeep::step(txn, may_grow)?)) {
+    match contained(&CREATE, || Ok(upkeep::step(txn, scope)?)) {
         Ok(()) => Ok(Reply::Ok),
         Err(Failure::Answer(reply)) => {
             txn.select(db);

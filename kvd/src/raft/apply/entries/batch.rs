@@ -9,6 +9,7 @@ use kvd_core::command::{self, Call, Flags, REPLY_BYTES_MAX, Spec, slots};
 use kvd_core::keyspace::{Failure, Step, Txn};
 use kvd_core::level::DOCUMENTS_LEVEL;
 use kvd_core::resp::{Reply, refusal};
+use kvd_core::search::StepScope;
 use kvd_core::shards::{self, wire::Wire as _};
 use kvd_core::storage;
 
@@ -38,7 +39,7 @@ pub(crate) const META_RESET_TIME: &[u8] = b"META.RESETTIME";
 pub(crate) const META_SHARD: &[u8] = b"META.SHARD";
 
 /// The internal command that takes a step in filling, emptying or discarding a search index. Its
-/// argument is 1, or 0 if the step must not make the data grow.
+/// argument is a [`StepScope`].
 pub(crate) const META_INDEX: &[u8] = b"META.INDEX";
 
 pub(crate) enum GroupError {
@@ -295,8 +296,9 @@ fn run_internal(args: &[&[u8]], txn: &mut Txn<'_>, asked: &mut bool) -> Result<R
         // It has taken effect at the start of the entry.
         [command] if *command == META_RESET_TIME => {}
         [command] if *command == META_DIGEST => *asked = true,
-        [command, [may_grow]] if *command == META_INDEX => {
-            return search::step(txn, *may_grow == 1).map_err(GroupError::Engine);
+        [command, [scope]] if *command == META_INDEX => {
+            let scope = StepScope::decode(*scope, txn.level());
+            return search::step(txn, scope).map_err(GroupError::Engine);
         }
         [command, step] if *command == META_SHARD => {
             let step = shards::Step::decode(step).ok_or(Malformed("a shard's step"))?;

@@ -4,8 +4,9 @@ use std::time::Duration;
 
 use super::{CREATE, long_text};
 use crate::command::test_client::TestClient;
-use crate::level::{DOCUMENTS_LEVEL, SEARCH_LEVEL};
+use crate::level::{DOCUMENTS_LEVEL, REFILL_CONTROL_LEVEL, SEARCH_LEVEL};
 use crate::resp::Reply;
+use crate::search::{IndexBacklog, StepScope};
 
 /// The first format has 20 matches for each, and the second none.
 const OLD_RULES: [&str; 3] = ["ismissing(@n) DIALECT 2", "@t:{a}", "-@k:{x}"];
@@ -55,6 +56,32 @@ fn a_refill_begins_again_after_an_alter_and_ends_with_a_drop() {
     client.settle();
     assert!(!client.databases().any_indexed());
     client.reload_from_snapshot();
+}
+
+#[test]
+fn a_refill_can_be_left_out_and_discarded_and_then_begins_again() {
+    let refill = |client: &mut TestClient| {
+        let backlog = client.transact(|txn| IndexBacklog::read(&txn.view(), txn.level()));
+        backlog.unwrap().refills.remove(0)
+    };
+    let mut client = in_refill();
+    let begun = refill(&mut client);
+    assert!(!client.step_within(StepScope::decode(3, client.level)));
+
+    client.level = REFILL_CONTROL_LEVEL;
+    client.ok("FT.CREATE other ON JSON SCHEMA $.x AS x TEXT");
+    while client.step_within(StepScope::decode(2, client.level)) {}
+    client.ok("DEBUG CHECK-INDEX other");
+    assert_eq!(refill(&mut client).bytes_left, begun.bytes_left);
+
+    assert!(client.step_within(StepScope::decode(3, client.level)));
+    let discarded = refill(&mut client);
+    assert!(!discarded.has_begun && discarded.bytes_left > begun.bytes_left);
+    client.reload_from_snapshot();
+    assert_eq!(OLD_RULES.map(|query| client.total(query)), [20; 3]);
+    client.settle();
+    assert_eq!(OLD_RULES.map(|query| client.total(query)), [0; 3]);
+    client.ok("DEBUG CHECK-INDEX i");
 }
 
 #[test]

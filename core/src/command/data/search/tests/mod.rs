@@ -45,9 +45,13 @@ impl TestClient {
 
     /// Takes one step if the leader would, and returns whether it did.
     fn step(&mut self) -> bool {
+        self.step_within(search::StepScope::All)
+    }
+
+    fn step_within(&mut self, scope: search::StepScope) -> bool {
         self.transact(|txn| {
-            let at = search::next_step_ms(&txn.view(), txn.level(), true).unwrap();
-            at.is_some_and(|at| at <= txn.replicated_ms()) && step(txn, true).unwrap() == Reply::Ok
+            let backlog = search::IndexBacklog::read(&txn.view(), txn.level()).unwrap();
+            backlog.needs_step(scope, txn.replicated_ms()) && step(txn, scope).unwrap() == Reply::Ok
         })
     }
 
