@@ -19,6 +19,7 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
 use self::policy::Situation;
+use crate::env::Watched as _;
 use crate::metrics::status::{Details, IndexRefill};
 use crate::node::core::{Core, Leadership};
 use crate::node::disk::DiskRoom;
@@ -63,7 +64,7 @@ pub(in crate::node) struct Indexer {
 impl Indexer {
     /// The pending refill, if this node leads.
     pub(in crate::node) fn refill(&self) -> Option<IndexRefill> {
-        self.refill.borrow().clone()
+        self.refill.current()
     }
 
     pub(in crate::node) async fn run(self: Arc<Self>) {
@@ -148,7 +149,7 @@ impl Indexer {
         while refill.wait_for(Option::is_some).await.is_ok() {
             // Right after a start, the guard does not know the engine's reserve yet.
             self.core.measure_disk().await;
-            while refill.borrow().is_some() {
+            while refill.current().is_some() {
                 let members = self.core.members();
                 let peers = members.iter().filter(|(id, _)| *id != self.core.id);
                 let answers = join_all(peers.map(|(id, member)| self.ask_room(*id, member))).await;
