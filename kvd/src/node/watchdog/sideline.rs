@@ -53,6 +53,7 @@ impl Sideliner<'_> {
     async fn during_hang(&mut self, answers: &mut BTreeMap<NodeId, (Fitness, Instant)>) {
         let core = self.core;
         let began = Instant::now();
+        let mut was_needed = false;
         while let Some((wait, lasted)) = self.hang.current() {
             let survey = core.survey(self.peers, deadline(core)).await;
             // One lost answer does not bring the member back.
@@ -69,11 +70,18 @@ impl Sideliner<'_> {
                 && recent
                     .iter()
                     .any(|(id, it)| it.has_majority && does_better(*id));
-            if wait.blocks() && (core.is_majority(does_better) || is_vouched) {
+            let is_needed = !core.is_majority(does_better) && !is_vouched;
+            if wait.blocks() && !is_needed {
+                if was_needed {
+                    // Disks that hang together often recover together, and the others may only have
+                    // noticed it first. The end of this node's hang cancels this function.
+                    sleep(POLL_INTERVAL).await;
+                }
                 self.sideline(&recent, does_better).await;
             } else {
                 core.set_sidelined(None);
             }
+            was_needed = is_needed;
             self.report(answers).await;
             sleep(POLL_INTERVAL).await;
         }
