@@ -162,7 +162,8 @@ fn a_write_behind_a_query_is_applied_after_its_client_has_gone() {
 
 #[test]
 fn read_only_scripts_that_build_large_tables_fit_the_container() {
-    const SCRIPT: &str = "local t, s = {}, string.rep('x', 2000) for n = 1, 34000 do t[n] = n .. s end for n = 1, 3e6 do end return #t";
+    // Lua hashes a sample of each string. Strings that differ only at one end would all collide.
+    const SCRIPT: &str = "local t = {} for n = 1, 34000 do t[n] = string.rep(tostring(10000 + n), 400) end for n = 1, 3e6 do end return #t";
     let (_alone, temp) = (alone(), tempfile::tempdir().unwrap());
     let node = small_node(temp.path());
     at_once(&node, 4, |mut client| {
