@@ -16,10 +16,9 @@ pub(super) const JOINING: &[Point] = &[
     ("join_level", 0),
     ("join_voter", 0),
     ("join_forgotten", 0),
-    // Applied three times: as a learner, in the joint configuration, and as a voter.
+    // Applied as a learner, and as a voter. A change of one voter has no joint configuration.
     ("apply_membership", 0),
     ("apply_membership", 1),
-    ("apply_membership", 2),
 ];
 
 /// The step between removing a member that lost its disk and adding its replacement.
@@ -49,9 +48,8 @@ pub(super) const LEAVING: &[Point] = &[
     ("leave_no_voter", 0),
     ("leave_taken_out", 0),
     ("leave_told", 0),
-    // Applied in the joint configuration, and in the one without the member.
+    // Applied once, without the member.
     ("apply_membership", 0),
-    ("apply_membership", 1),
 ];
 
 /// Steps of the member that is removed.
