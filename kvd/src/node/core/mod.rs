@@ -113,10 +113,9 @@ impl Core {
 
     /// The term, if this node is the leader and the only voter.
     ///
-    /// No other node can then be elected or commit without it. Raft publishes its metrics before it
-    /// handles the next message, so they lag by at most one membership change. That is safe: the
-    /// joint configuration that adds a voter needs this node's vote, and so does the resulting one
-    /// of two voters.
+    /// No other node can then be elected or commit without it. Raft publishes its metrics between
+    /// two membership changes, so they lag by at most one. That is safe: a change adds one voter,
+    /// and a majority of two voters includes this node.
     pub(super) fn alone(&self) -> Option<u64> {
         let raft_state = self.raft_state.borrow_watched();
         let leads =
@@ -144,13 +143,13 @@ impl Core {
         raft_state.membership_config.get_node(&id).cloned()
     }
 
-    /// During a change of the voters, both the old and the new ones.
+    /// In a joint configuration, both the old and the new ones.
     pub(super) fn voters(&self) -> BTreeSet<NodeId> {
         let raft_state = self.raft_state.borrow_watched();
         raft_state.membership_config.voter_ids().collect()
     }
 
-    /// Whether a member votes, and no change of the voters is running.
+    /// Whether a member votes, and the configuration is not joint.
     pub(super) fn is_voter(&self, id: NodeId) -> bool {
         let raft_state = self.raft_state.borrow_watched();
         let configs = raft_state.membership_config.get_joint_config();
@@ -164,7 +163,8 @@ impl Core {
         configs.all(|voters| voters.iter().filter(|id| counts(**id)).count() > voters.len() / 2)
     }
 
-    /// The number of voter sets: two during joint consensus.
+    /// The number of voter sets: two in a joint configuration, which only a leader up to 0.5.0
+    /// enters.
     pub(super) fn configurations(&self) -> usize {
         let raft_state = self.raft_state.borrow_watched();
         raft_state.membership_config.get_joint_config().len()

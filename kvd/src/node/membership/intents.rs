@@ -87,8 +87,8 @@ impl Membership {
         }
     }
 
-    /// Leaves a joint configuration that an earlier leader entered. Until then every decision needs
-    /// both majorities.
+    /// Leaves a joint configuration that a leader up to 0.5.0 entered. Until then every decision
+    /// needs both majorities.
     async fn finish_change_of_voters(&self) {
         if self.core.configurations() <= 1 {
             return;
@@ -102,7 +102,7 @@ impl Membership {
             }
             // Moves to the target voters, and removes the former ones from the membership.
             let nobody_else = ChangeMembers::AddVoterIds(BTreeSet::new());
-            self.change_until_uniform(nobody_else, false).await?;
+            self.change_members(nobody_else, false).await?;
             tracing::info!("finished an interrupted membership change");
             Ok::<(), ChangeError>(())
         };

@@ -131,7 +131,7 @@ impl Membership {
             voter,
         } = request;
         if *voter {
-            self.change_until_uniform(ChangeMembers::AddVoterIds(BTreeSet::from([id])), true)
+            self.change_members(ChangeMembers::AddVoterIds(BTreeSet::from([id])), true)
                 .await?;
         }
         crash_point!("join_voter");
@@ -184,9 +184,9 @@ impl Membership {
             )));
         }
         if id == self.core.id {
-            // The node is the leader, so it has joined. Its predecessor died during joint
-            // consensus.
-            self.change_until_uniform(ChangeMembers::AddVoterIds(BTreeSet::from([id])), true)
+            // The node is the leader, so it has joined. Its predecessor may have left a joint
+            // configuration.
+            self.change_members(ChangeMembers::AddVoterIds(BTreeSet::from([id])), true)
                 .await?;
             return Ok(true);
         }

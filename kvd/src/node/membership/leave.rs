@@ -71,12 +71,12 @@ impl Membership {
     pub(super) async fn remove_member(&self, id: NodeId) -> Result<(), ChangeError> {
         let one = BTreeSet::from([id]);
         if self.core.voters().contains(&id) {
-            self.change_until_uniform(ChangeMembers::RemoveVoters(one.clone()), false)
+            self.change_members(ChangeMembers::RemoveVoters(one.clone()), false)
                 .await?;
             crash_point!("leave_no_voter");
         }
         if self.core.member(id).is_some() {
-            self.change_until_uniform(ChangeMembers::RemoveNodes(one), false)
+            self.change_members(ChangeMembers::RemoveNodes(one), false)
                 .await?;
         }
         Ok(())

@@ -257,7 +257,8 @@ impl Membership {
         }
     }
 
-    async fn change_until_uniform(
+    /// Commits a change. A change of the voters also leaves a joint configuration.
+    async fn change_members(
         &self,
         change: ChangeMembers<NodeId, Member>,
         retain: bool,
@@ -270,8 +271,7 @@ impl Membership {
                 .change_membership(change.clone(), retain)
                 .await
             {
-                Ok(_) if self.core.configurations() <= 1 => return Ok(()),
-                Ok(_) => {}
+                Ok(_) => return Ok(()),
                 // An earlier leader's change, or this leader's first entry, is not committed yet.
                 Err(RaftError::APIError(ClientWriteError::ChangeMembershipError(
                     ChangeMembershipError::InProgress(_)

@@ -194,7 +194,7 @@ impl Timekeeper {
 
 /// Readings of the voters' wall clocks.
 struct Poll {
-    /// The voters; two sets during a membership change.
+    /// The voters; two sets in a joint configuration.
     configs: Vec<BTreeSet<NodeId>>,
     /// Each reading, and when it was taken.
     clocks: BTreeMap<NodeId, (u64, Instant)>,
