@@ -5,8 +5,8 @@ use std::thread;
 
 use kvd::resp::Reply;
 use kvd_tests::{
-    Client, Node, alone, assert_equal_replicas, assert_error, cluster, cluster_with, leader,
-    shared, transfer_leadership, until, words,
+    Client, Node, alone, assert_equal_replicas, assert_error, cluster_with, leader, shared,
+    transfer_leadership, until, words,
 };
 
 use super::limits::{memory_mib, peak_memory_mib};
@@ -167,7 +167,9 @@ fn a_huge_indent_is_refused_before_it_takes_memory() {
 fn deferred_writes_run_once_through_changes_of_leader() {
     const WRITES: usize = 40;
     let (_alone, temp) = (alone(), tempfile::tempdir().unwrap());
-    let nodes = cluster(temp.path(), &["redb", "fjall", "redb"]);
+    // The engines differ in speed, so a new leader may need seconds to apply its backlog. The clients
+    // wait for that, on the same connections.
+    let nodes = cluster_with(temp.path(), &["redb", "fjall", "redb"], &["--hold", "60s"]);
     nodes[0].client().call(&["SET", "big", &"x".repeat(2 * MB)]);
     // Only this member collects events.
     let mut subscriber = nodes[1].client();
