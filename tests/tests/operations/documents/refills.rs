@@ -102,7 +102,7 @@ fn a_refill_pauses_for_a_follower_and_gives_its_space_back_from_level_12() {
     await_wait_for(&nodes[0], "node1");
 
     // Each of about fifty steps waits for a sync, so the disk fills up long before the last.
-    delay(&nodes[0], "sync", Duration::from_millis(80), "/log");
+    delay(&nodes[0], "sync", Duration::from_millis(200), "/log");
     std::fs::remove_file(&filler).unwrap();
     until("the refill has begun", || {
         refill(&nodes[0])["has_begun"] == true
