@@ -3,7 +3,7 @@
 use std::sync::{Arc, MutexGuard};
 
 use super::writer::{FLUSH_OVERHEAD, Writer};
-use super::{Shared, State, Store};
+use super::{State, Store};
 use crate::storage::runs::head_of;
 use crate::storage::snapshot::Snapshot;
 use crate::storage::table::Change;
@@ -54,7 +54,8 @@ impl Store {
             .flatten();
         writer.write(&changes, mark);
         writer.count_changes(applied);
-        Shared::publish_in(exclusive.unwrap_or_else(|| self.shared.lock()), &writer);
+        let state = exclusive.unwrap_or_else(|| self.shared.lock());
+        self.shared.publish_in(state, &writer);
         writer.trim(TRIM_EFFORT_MIN + bytes / VERSION_BYTES_MIN);
         Ok(bytes)
     }
@@ -147,5 +148,31 @@ impl Store {
         }
         points.count_all(layer.counts().to_vec());
         Ok(points)
+    }
+}
+
+#[cfg(test)]
+#[allow(clippy::disallowed_methods, reason = "a blocked call needs a thread")]
+mod tests {
+    use std::sync::mpsc;
+    use std::time::Duration;
+
+    use super::*;
+    use crate::storage::MemoryEngine;
+
+    #[test]
+    fn the_counters_are_read_while_a_batch_excludes_readers() {
+        let store = Store::new(Arc::new(MemoryEngine::new()));
+        let mut layer = Memtable::new();
+        layer.apply(Op::Put(b"key", b"value"));
+        store.apply(layer, store.mark().unwrap()).unwrap();
+
+        let (sender, receiver) = mpsc::channel();
+        std::thread::scope(|scope| {
+            let mut writer = store.shared.writer();
+            let _exclusive = store.exclude_readers(&mut writer).unwrap();
+            scope.spawn(|| sender.send(store.counters().changes));
+            assert_eq!(receiver.recv_timeout(Duration::from_secs(60)), Ok(1));
+        });
     }
 }

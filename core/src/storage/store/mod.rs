@@ -47,6 +47,9 @@ struct Shared {
     /// again after each step, before the waiting apply thread has woken up.
     next_writer: Mutex<()>,
     state: Mutex<State>,
+    /// Apart from `state`, which a short batch holds while it is written. Raft's thread polls the
+    /// counters, and sends no heartbeat while it waits. Lock it last.
+    counters: Mutex<Counters>,
     /// Signalled when readers of an engine without views stop blocking flushes, or a replacement
     /// ends.
     changed: Condvar,
@@ -59,7 +62,6 @@ struct Shared {
 /// The writer's published state, and the readers of an engine without views.
 struct State {
     current: Arc<Snapshot>,
-    counters: Counters,
     /// Keyed by the batch that they read. Later batches may be flushed only with before-images.
     readers: BTreeMap<u64, Readers>,
     /// The engine's contents are being replaced: an engine without views has no readers meanwhile.
@@ -100,11 +102,11 @@ impl Shared {
 
     /// Publishes the writer's snapshot and counters to readers.
     fn publish(&self, writer: &Writer) {
-        Self::publish_in(self.lock(), writer);
+        self.publish_in(self.lock(), writer);
     }
 
-    fn publish_in(mut state: MutexGuard<'_, State>, writer: &Writer) {
-        state.counters = writer.counters();
+    fn publish_in(&self, mut state: MutexGuard<'_, State>, writer: &Writer) {
+        *self.counters.locked() = writer.counters();
         let before = std::mem::replace(&mut state.current, writer.current.clone());
         drop(state);
         drop(before);
@@ -123,7 +125,6 @@ impl Store {
         let writer = Writer::new(seed, engine.caps());
         let state = State {
             current: writer.current.clone(),
-            counters: writer.counters(),
             readers: BTreeMap::new(),
             replacing: false,
         };
@@ -132,6 +133,7 @@ impl Store {
             engine: deltas.clone(),
             deltas,
             shared: Arc::new(Shared {
+                counters: Mutex::new(writer.counters()),
                 writer: Mutex::new(writer),
                 next_writer: Mutex::default(),
                 state: Mutex::new(state),
@@ -209,7 +211,7 @@ impl Store {
 
     #[doc(hidden)]
     pub fn counters(&self) -> Counters {
-        self.shared.lock().counters
+        *self.shared.counters.locked()
     }
 
     /// The size of the unflushed changes.

@@ -149,7 +149,8 @@ impl Lifecycle {
             self.spawn(services.barrier.clone().run_freshness()),
             self.spawn(services.users.clone().run()),
             self.spawn(watch_disk(core.clone())),
-            self.spawn(Merger::new(core.machine.clone(), core.disk.clone()).run()),
+            // The cache's statistics wait while a large value enters the table.
+            self.spawn_io(Merger::new(core.machine.clone(), core.disk.clone()).run()),
             self.spawn(
                 services
                     .compactor
