@@ -47,7 +47,7 @@ struct Shared {
     /// again after each step, before the waiting apply thread has woken up.
     next_writer: Mutex<()>,
     state: Mutex<State>,
-    /// Apart from `state`, which a short batch holds while it is written. Raft's thread polls the
+    /// Separate from `state`, which a short batch holds while it is written. Raft's thread polls the
     /// counters, and sends no heartbeat while it waits. Lock it last.
     counters: Mutex<Counters>,
     /// Signalled when readers of an engine without views stop blocking flushes, or a replacement

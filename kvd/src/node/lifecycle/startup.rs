@@ -149,7 +149,8 @@ impl Lifecycle {
             self.spawn(services.barrier.clone().run_freshness()),
             self.spawn(services.users.clone().run()),
             self.spawn(watch_disk(core.clone())),
-            // The cache's statistics wait while a large value enters the table.
+            // The merger reads the cache's statistics, which wait while a large value enters the
+            // table. On Raft's thread, that would delay heartbeats.
             self.spawn_io(Merger::new(core.machine.clone(), core.disk.clone()).run()),
             self.spawn(
                 services
