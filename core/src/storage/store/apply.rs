@@ -152,7 +152,6 @@ impl Store {
 }
 
 #[cfg(test)]
-#[allow(clippy::disallowed_methods, reason = "a blocked call needs a thread")]
 mod tests {
     use std::sync::mpsc;
     use std::time::Duration;
