@@ -44,7 +44,7 @@ fn written_stamp(value: Option<&[u8]>, sequence: u64) -> u64 {
 
 impl Version {
     fn new(hash: u32, key: &[u8], value: &[u8], stamp: u64) -> Self {
-        // Collecting an iterator would take 30 ms a megabyte in a debug build, while readers wait.
+        // Collecting an iterator would write byte by byte in a debug build, while readers wait.
         let mut bytes: Arc<[u8]> = bytemuck::zeroed_arc_slice(key.len() + value.len());
         let own = Arc::get_mut(&mut bytes).expect("not shared yet");
         let (front, back) = own.split_at_mut(key.len());
