@@ -4,8 +4,8 @@
 //! The allocator says what the read's thread holds, so no command needs an estimate. That is checked at
 //! each access to the store. Code that allocates much between two accesses calls [`reserve`].
 //!
-//! A stopped read fails in whatever way is at hand, and its caller discards the result. Apply runs
-//! without an allowance, so none of this is replicated behaviour.
+//! A stopped read fails in whatever way is at hand, and its caller discards the result. Apply stops
+//! reads only by their counted work (see `work`), so memory is no replicated behaviour.
 
 use std::cell::{Cell, RefCell};
 use std::sync::{Arc, OnceLock};

@@ -61,6 +61,9 @@ pub const REFILL_CONTROL_LEVEL: u16 = 12;
 /// RESTORE reads a document's arrays of bfloat16, and gives narrow floats the digits that Redis shows.
 pub(crate) const NARROW_FLOATS_LEVEL: u16 = 12;
 
+/// A command batch can hold several transactions, and reads that apply leaves out if they are large.
+pub const STEPS_LEVEL: u16 = 12;
+
 /// A release of Redis whose behaviour kvd follows.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Redis {

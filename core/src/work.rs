@@ -8,13 +8,20 @@
 //! commands or a member's subscribers. `tests/releases/work` has the counts of each released level.
 
 use std::cell::Cell;
-use std::sync::Mutex;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use crate::allowance::{self, Allowance, Stopped};
 
 /// After this much work, an entry defers all commands but light ones.
 pub const ENTRY_WORK: u64 = 8 << 20;
 
 /// The work of the light commands that may still follow.
 pub(crate) const LIGHT_WORK: u64 = ENTRY_WORK / 4;
+
+/// The most work of a read that shares an entry with its connection's writes. Every member does it,
+/// while all writes wait. It allows a reply of about two thousand short elements.
+pub const LOGGED_READ_WORK: u64 = ENTRY_WORK / 32;
 
 /// The name of the command that apply executes, for the errors of the requests that wait for it.
 pub type RunningCommand = Mutex<Option<&'static str>>;
@@ -40,6 +47,8 @@ pub(crate) enum Work {
 
 thread_local! {
     static QUARTERS: Cell<u64> = const { Cell::new(0) };
+    /// Whether `QUARTERS` will be discarded.
+    static IS_UNCOUNTED: Cell<bool> = const { Cell::new(false) };
 }
 
 impl Work {
@@ -62,7 +71,35 @@ pub(crate) fn measure<T>(run: impl FnOnce() -> T) -> (T, u64) {
 /// For work that only some members do, or that is counted in another way.
 #[inline]
 pub(crate) fn uncounted<T>(run: impl FnOnce() -> T) -> T {
+    let _outer = OuterCounting(IS_UNCOUNTED.replace(true));
     measure(run).0
+}
+
+/// Restores `IS_UNCOUNTED`, also after a panic.
+struct OuterCounting(bool);
+
+impl Drop for OuterCounting {
+    fn drop(&mut self) {
+        IS_UNCOUNTED.set(self.0);
+    }
+}
+
+/// Runs a read, and may stop it once it has counted more than `units_max`.
+///
+/// Members can stop at different points, or not at all. They agree if the caller also rejects a read
+/// that has ended above the limit.
+pub(crate) fn stopping_above<T>(units_max: u64, read: impl FnOnce() -> T) -> Result<T, Stopped> {
+    struct WorkLimit(u64);
+
+    impl Allowance for WorkLimit {
+        fn allows(&self, _bytes: usize) -> bool {
+            IS_UNCOUNTED.get() || QUARTERS.get() / 4 <= self.0
+        }
+
+        fn limit_time(&self, _: Duration) {}
+    }
+
+    measure(|| allowance::within(Arc::new(WorkLimit(units_max)), 0, read)).0
 }
 
 #[cfg(test)]

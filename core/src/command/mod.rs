@@ -19,6 +19,7 @@ use crate::work::{self, Work};
 use crate::{keyspace, search, storage};
 
 mod args;
+mod bounded_read;
 pub mod data;
 #[doc(hidden)]
 pub mod golden;
@@ -34,6 +35,7 @@ mod weight;
 
 pub use table::{TABLE, all, find};
 
+pub use self::bounded_read::BoundedRead;
 pub use self::data::key::database::selected;
 #[doc(hidden)]
 pub use self::replicated::ingest::fuzz_rdb;
@@ -46,7 +48,7 @@ pub use self::session::client::ExtraFilters;
 pub use self::session::effect::Effect;
 pub use self::session::module::{module_lines, module_list};
 pub use self::session::server::time_reply;
-pub use self::table::behaviour::Role;
+pub use self::table::behaviour::{Batching, Role};
 pub use self::table::columns::has_block_option;
 pub use self::table::reference::reference;
 pub use self::table::renames::Renames;

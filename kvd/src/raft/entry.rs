@@ -9,6 +9,7 @@
 //!         | author u64                                 with flag 16 only
 //!         | length u32 | user | length u32 | client    with flag 32 only
 //!         | grant u64                                  with flag 64 only
+//!         | length u32 | step mark u8*                 with flag 8 only
 //!         | preconditions u32 | (key length u32 | key | WATCH token u64)*
 //!         | commands u32 | command*
 //! command = arguments u32 | (length u32 | bytes)*
@@ -24,6 +25,7 @@ use kvd_core::keyspace::{Db, Limits};
 pub use kvd_core::level::FEATURE_LEVEL;
 
 use super::codec::{Malformed, Reader};
+use super::steps::StepMarks;
 use super::types::NodeId;
 use crate::access::Caller;
 
@@ -45,6 +47,8 @@ const FLAG_INTERNAL: u8 = 2;
 /// The batch starts in a database other than 0. Written from feature level 3 on.
 const FLAG_DATABASE: u8 = 4;
 
+/// The batch marks its steps. Written from feature level 12 on.
+const FLAG_STEPS: u8 = 8;
 /// The batch names its author. Written from feature level 3 on.
 const FLAG_AUTHOR: u8 = 16;
 
@@ -54,11 +58,11 @@ const FLAG_CALLER: u8 = 32;
 /// A forwarded batch names the user that allowed it. Sent from feature level 5 on, and never logged.
 const FLAG_GRANT: u8 = 64;
 
-/// Apply may stop between the batch's commands; see `deferral`. Written from feature level 10 on.
+/// Apply may stop between the batch's steps; see `deferral`. Written from feature level 10 on.
 const FLAG_DIVISIBLE: u8 = 128;
 
 /// The flags that only announce a field.
-const FIELD_FLAGS: u8 = FLAG_DATABASE | FLAG_AUTHOR | FLAG_CALLER | FLAG_GRANT;
+const FIELD_FLAGS: u8 = FLAG_DATABASE | FLAG_STEPS | FLAG_AUTHOR | FLAG_CALLER | FLAG_GRANT;
 
 /// How much a failed command rolls back.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -150,6 +154,7 @@ impl GroupBuilder {
             author: None,
             caller: None,
             grant: None,
+            steps: None,
             is_heavy: false,
             origin: 0,
             sequence: 0,
@@ -181,6 +186,8 @@ pub struct Group {
     /// The fingerprint of the user as the client's node knew it. The leader refuses the batch if it
     /// has no such user.
     pub(crate) grant: Option<u64>,
+    /// Without marks, each command of a divisible batch is a step, and any other batch is one step.
+    pub(crate) steps: Option<StepMarks>,
     /// Apply has deferred it, or earlier commands of its client. Neither logged nor forwarded.
     pub(crate) is_heavy: bool,
     /// The node that a client gave the batch to; 0 for none.
@@ -218,7 +225,7 @@ impl Group {
         self.flags & FLAG_DIVISIBLE != 0
     }
 
-    /// Allows that, for a pipeline in one database.
+    /// Allows that, for a pipeline that marks its steps or stays in one database.
     pub(crate) fn set_divisible(&mut self) {
         self.flags |= FLAG_DIVISIBLE;
     }
@@ -252,7 +259,11 @@ impl Group {
             .as_ref()
             .map_or(0, |caller| 8 + caller.user.len() + caller.client.len());
         let grant = self.grant.map_or(0, |_| 8);
-        let header = 4 + 1 + 8 + 8 + database + author + caller + grant;
+        let steps = self
+            .steps
+            .as_ref()
+            .map_or(0, |steps| 4 + steps.as_bytes().len());
+        let header = 4 + 1 + 8 + 8 + database + author + caller + grant + steps;
         header + 4 + self.preconditions.len() + 4 + self.commands.len()
     }
 
@@ -266,7 +277,8 @@ impl Group {
                 | database.map_or(0, |_| FLAG_DATABASE)
                 | self.author.map_or(0, |_| FLAG_AUTHOR)
                 | self.caller.as_ref().map_or(0, |_| FLAG_CALLER)
-                | self.grant.map_or(0, |_| FLAG_GRANT),
+                | self.grant.map_or(0, |_| FLAG_GRANT)
+                | self.steps.as_ref().map_or(0, |_| FLAG_STEPS),
         );
         out.extend_from_slice(&self.origin.to_le_bytes());
         out.extend_from_slice(&self.sequence.to_le_bytes());
@@ -280,6 +292,9 @@ impl Group {
         }
         if let Some(grant) = self.grant {
             out.extend_from_slice(&grant.to_le_bytes());
+        }
+        if let Some(steps) = &self.steps {
+            put_bytes(out, steps.as_bytes());
         }
         out.extend_from_slice(&self.precondition_count.to_le_bytes());
         out.extend_from_slice(&self.preconditions);
@@ -295,9 +310,6 @@ impl Group {
     pub fn decode(r: &mut Reader) -> Result<Self, Malformed> {
         let mut body = Reader::new(r.blob("group")?);
         let flags = body.u8("group")?;
-        if flags & !(FLAG_ALL | FLAG_INTERNAL | FLAG_DIVISIBLE | FIELD_FLAGS) != 0 {
-            return Err(Malformed("command batch: unknown flag"));
-        }
         let (origin, sequence) = (body.u64("group")?, body.u64("group")?);
         let db = match flags & FLAG_DATABASE {
             0 => Db::FIRST,
@@ -318,6 +330,9 @@ impl Group {
         let grant = (flags & FLAG_GRANT != 0)
             .then(|| body.u64("group"))
             .transpose()?;
+        let steps = (flags & FLAG_STEPS != 0)
+            .then(|| StepMarks::decode(body.blob("steps")?))
+            .transpose()?;
         let precondition_count = body.u32("group")?;
         let mut rest = Reader::new(body.rest());
         let all = rest.take(rest.remaining(), "group")?;
@@ -334,6 +349,7 @@ impl Group {
             author,
             caller,
             grant,
+            steps,
             is_heavy: false,
             origin,
             sequence,
@@ -381,6 +397,12 @@ pub struct Commands<'a> {
 }
 
 impl<'a> Commands<'a> {
+    /// Whether [`Self::next_into`] would return `false`.
+    #[inline]
+    pub(crate) fn is_at_end(&self) -> bool {
+        self.left == 0 && self.rest.is_empty()
+    }
+
     /// The first argument of the next command, which is usually its key.
     pub(crate) fn next_key(&self) -> Option<&'a [u8]> {
         let mut rest = self.rest;
@@ -544,6 +566,7 @@ mod tests {
         (exec.origin, exec.sequence) = (5, 6);
         exec.db = Db::new(15).unwrap();
         exec.author = Some(7);
+        exec.steps = Some(StepMarks::new(&[crate::raft::steps::StepMark::Begins]));
         let stamp = Stamp {
             level: 1,
             time_ms: 1_700_000_000_000,

@@ -10,6 +10,7 @@ pub mod phases;
 pub mod reply_codec;
 mod slow_delete;
 pub mod snapshot;
+pub(crate) mod steps;
 pub mod transport;
 pub mod types;
 mod vote_state;

@@ -223,7 +223,7 @@ impl Cursors {
         session: &Session,
         request: CursorRequest,
     ) -> Result<Reply, Reply> {
-        let key = |id| (session.login.name.clone(), id);
+        let key = |id| (session.login().name.clone(), id);
         let take = |id| {
             let cursor = self.open.locked().remove(&key(id));
             cursor.filter(|cursor| !cursor.has_expired())
@@ -239,7 +239,7 @@ impl Cursors {
         let mut cursor =
             take(id).ok_or_else(|| Reply::error(format!("Cursor not found, id: {id}")))?;
         check_cursor_access(
-            session.login.restricted().map(|user| &**user),
+            session.login().restricted().map(|user| &**user),
             &cursor.paging,
         )?;
         cursor.paging.count = count.unwrap_or(cursor.paging.count);
@@ -248,9 +248,9 @@ impl Cursors {
             Reply::error(format!("ERR cannot read the rows of the cursor: {error}"))
         })?;
         if cursor.rows.count == 0 {
-            return Ok(cursor.paging.reply(rows, 0, session.protocol));
+            return Ok(cursor.paging.reply(rows, 0, session.protocol()));
         }
-        let reply = cursor.paging.reply(rows, id, session.protocol);
+        let reply = cursor.paging.reply(rows, id, session.protocol());
         cursor.idle_since = Some(Instant::now());
         cursor.unread_since = None;
         self.open.locked().insert(key(id), cursor);

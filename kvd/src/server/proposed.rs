@@ -34,6 +34,8 @@ pub enum Extent {
     Whole,
     /// The first ones of a divisible batch. The others must be proposed again.
     Part,
+    /// Those before a read that is too much work for the log.
+    BeforeRead,
 }
 
 /// Why the commands of a batch, whether it reads or writes, have no replies of their own.
@@ -82,6 +84,7 @@ impl Proposed {
         let (extent, mut replies) = match outcome {
             BatchOutcome::Executed(replies) => (Extent::Whole, replies),
             BatchOutcome::ExecutedInPart(replies) => (Extent::Part, replies),
+            BatchOutcome::CutAtRead(replies) => (Extent::BeforeRead, replies),
             BatchOutcome::Aborted => return skipped(BatchError::Aborted),
             BatchOutcome::Misplaced => return skipped(BatchError::Misplaced),
             // The host should have proposed it again.

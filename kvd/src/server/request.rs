@@ -87,6 +87,8 @@ pub(crate) struct Request {
     pub(super) level: u16,
     /// The version of the user that allowed it; see `Login::grant`.
     pub(super) grant: Option<u64>,
+    /// The client caches what it reads.
+    pub(super) is_tracked: bool,
 }
 
 impl Request {
@@ -96,6 +98,13 @@ impl Request {
 
     pub(crate) fn scans_keys(&self) -> bool {
         matches!(self.spec.name, "keys" | "scan" | "randomkey")
+    }
+
+    /// Whether it needs the interpreter, directly or inside ONCE.
+    pub(super) fn runs_script(&self) -> bool {
+        let is_inside =
+            || (command::unwrapped(self.spec, &self.args.slices()).0).has(Flags::INTERPRETED);
+        self.spec.has(Flags::INTERPRETED) || self.spec.is(Role::Once) && is_inside()
     }
 
     /// `None` unless it may wait for a key.
@@ -133,6 +142,11 @@ impl Request {
 
     /// Its size in a log entry.
     pub(super) fn bytes(&self) -> usize {
-        self.args.iter().map(|arg| arg.len() + 8).sum::<usize>() + 8
+        self.args
+            .ranges
+            .iter()
+            .map(|range| range.len() + 8)
+            .sum::<usize>()
+            + 8
     }
 }

@@ -78,7 +78,7 @@ impl Shared {
             clients.clone(),
             env.clone(),
         ));
-        let writer = Arc::new(Writer::new(host.clone(), logins.clone(), blocked.clone()));
+        let writer = Arc::new(Writer::new(host.clone(), blocked.clone()));
         let replies = Arc::new(ReplyStore::new(node.reply_spool, node.memory_budget_bytes));
         let executor = ReadExecutor {
             host: host.clone(),

@@ -34,6 +34,7 @@ const CLIENT: &[Spec] = &Group::Connection.rows([
         .flags(ALWAYS.with(NOSCRIPT))
         .about("5.0.0", "", "Returns the client id"),
     Spec::session("client|info", 2, |_| Ok(Effect::Client(Client::Info)))
+        .flags(Flags::ENDS_BATCH)
         .flags(Flags::SENTINEL)
         .flags(ALWAYS.with(NOSCRIPT))
         .about("6.2.0", "", "Describes this connection"),
@@ -72,6 +73,7 @@ const CLIENT: &[Spec] = &Group::Connection.rows([
             "Closes connections",
         ),
     Spec::session("client|reply", 3, client_reply)
+        .flags(Flags::ENDS_BATCH)
         .flags(Flags::SENTINEL)
         .flags(ALWAYS.with(NOSCRIPT).with(Flags::NO_MULTI))
         .about(
@@ -98,6 +100,7 @@ const CLIENT: &[Spec] = &Group::Connection.rows([
             "Changes nothing: access times are not recorded",
         ),
     Spec::session("client|tracking", -3, tracking)
+        .flags(Flags::ENDS_BATCH)
         .flags(Flags::SENTINEL)
         .flags(ALWAYS.with(NOSCRIPT).with(Flags::TRACKING_CONTROL))
         .complexity("O(1), and O(N) with N keys for each invalidation")
@@ -108,6 +111,7 @@ const CLIENT: &[Spec] = &Group::Connection.rows([
             "Turns invalidation messages for client-side caching on or off",
         ),
     Spec::session("client|caching", 3, caching)
+        .flags(Flags::PREPARES)
         .flags(ALWAYS.with(NOSCRIPT).with(Flags::TRACKING_CONTROL))
         .about(
             "6.0.0",
@@ -122,9 +126,11 @@ const CLIENT: &[Spec] = &Group::Connection.rows([
             "Returns the id of the client that receives this connection's invalidations",
         ),
     Spec::session("client|trackinginfo", 2, trackinginfo)
+        .flags(Flags::ENDS_BATCH)
         .flags(ALWAYS.with(NOSCRIPT))
         .about("6.2.0", "", "Returns this connection's tracking options"),
     Spec::session("client|capa", -3, client_capa)
+        .flags(Flags::ENDS_BATCH)
         .flags(ALWAYS.with(NOSCRIPT).with(Flags::FROM_VALKEY))
         .about(
             "8.0.0",

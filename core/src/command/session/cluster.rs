@@ -12,6 +12,7 @@ use crate::keyspace::{self, View};
 use crate::resp::Reply;
 
 pub(crate) const ROWS: &[Spec] = &[container::row("cluster", CLUSTER)
+    .flags(Flags::ENDS_BATCH)
     .flags(Flags::CLUSTER_ONLY.with(Flags::NODE_LOCAL))
     .docs(Group::Cluster, "3.0.0", "", "Commands about the cluster")];
 

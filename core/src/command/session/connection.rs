@@ -31,6 +31,7 @@ pub(crate) const ROWS: &[Spec] = &Group::Connection.rows([
         .flags(ALWAYS.with(FAST))
         .about("1.0.0", "message", "Returns the message"),
     Spec::session("hello", -1, hello)
+        .flags(Flags::ENDS_BATCH)
         .flags(Flags::SENTINEL)
         .flags(HANDSHAKE.with(Flags::CREDENTIALS))
         .about(
@@ -39,6 +40,7 @@ pub(crate) const ROWS: &[Spec] = &Group::Connection.rows([
             "Negotiates the protocol, and optionally authenticates and names the connection",
         ),
     Spec::session("auth", -2, auth)
+        .flags(Flags::ENDS_BATCH)
         .flags(Flags::SENTINEL)
         .flags(HANDSHAKE.with(Flags::CREDENTIALS))
         .about(
@@ -47,16 +49,19 @@ pub(crate) const ROWS: &[Spec] = &Group::Connection.rows([
             "Authenticates the connection",
         ),
     Spec::session("quit", -1, |_| Ok(Effect::Quit))
+        .flags(Flags::ENDS_BATCH)
         .flags(Flags::SENTINEL)
         .flags(Flags::IMMEDIATE.with(Flags::WHILE_SUBSCRIBED))
         .flags(HANDSHAKE)
         .about("1.0.0", "", "Closes the connection"),
     Spec::session("reset", 1, |_| Ok(Effect::Reset))
+        .flags(Flags::ENDS_BATCH)
         .flags(Flags::SENTINEL)
         .flags(Flags::IMMEDIATE.with(Flags::WHILE_SUBSCRIBED))
         .flags(HANDSHAKE)
         .about("6.2.0", "", "Resets the connection to its initial state"),
     Spec::session("select", 2, select)
+        .flags(Flags::PREPARES)
         .action(|args| {
             database::parse(args.get(1)?)
                 .ok()
@@ -69,6 +74,7 @@ pub(crate) const ROWS: &[Spec] = &Group::Connection.rows([
         .flags(ALWAYS.with(FAST))
         .about("1.0.0", "index", "Selects one of the sixteen databases"),
     Spec::session("wait", 3, wait)
+        .flags(Flags::ENDS_BATCH)
         .flags(Flags::NOSCRIPT_IN_7_0)
         .about(
             "3.0.0",
@@ -76,6 +82,7 @@ pub(crate) const ROWS: &[Spec] = &Group::Connection.rows([
             "Waits until other members hold the last write, and returns how many do",
         ),
     Spec::session("waitaof", 4, waitaof)
+        .flags(Flags::ENDS_BATCH)
         .action(waitaof_action)
         .flags(Flags::NOSCRIPT_IN_7_0)
         .about(
@@ -84,6 +91,7 @@ pub(crate) const ROWS: &[Spec] = &Group::Connection.rows([
             "As WAIT, since members sync what they hold; returns 1 for the leader, then the count",
         ),
     Spec::session("readonly", 1, |_| Ok(Effect::ReadOnly))
+        .flags(Flags::ENDS_BATCH)
         .flags(ALWAYS.with(FAST).with(Flags::CLUSTER_ONLY))
         .about(
             "3.0.0",
@@ -91,9 +99,11 @@ pub(crate) const ROWS: &[Spec] = &Group::Connection.rows([
             "Serves this connection's reads from local state, which may be stale",
         ),
     Spec::session("readwrite", 1, |_| Ok(Effect::ReadWrite))
+        .flags(Flags::ENDS_BATCH)
         .flags(ALWAYS.with(FAST).with(Flags::CLUSTER_ONLY))
         .about("3.0.0", "", "Ends READONLY"),
     Spec::session("asking", 1, |_| Ok(Effect::Asking))
+        .flags(Flags::ENDS_BATCH)
         .flags(FAST.with(Flags::CLUSTER_ONLY))
         .about("3.0.0", "", "Marks the connection as a cluster client"),
 ]);

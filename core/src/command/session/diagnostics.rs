@@ -43,11 +43,9 @@ const MEMORY: &[Spec] = &Group::Server.rows([
             "key [SAMPLES count]",
             "Returns how many bytes a key and its value take in the store",
         ),
-    Spec::node("memory|stats", 2, |_| Some(Ok(Action::MemoryStats))).about(
-        "4.0.0",
-        "",
-        "Returns the memory use of this node",
-    ),
+    Spec::node("memory|stats", 2, |_| Some(Ok(Action::MemoryStats)))
+        .flags(Flags::ENDS_BATCH)
+        .about("4.0.0", "", "Returns the memory use of this node"),
     Spec::session("memory|doctor", 2, memory_doctor).about(
         "4.0.0",
         "",

@@ -15,7 +15,10 @@ use crate::resp::Reply;
 /// Pub/Sub commands that do not change subscriptions.
 const TOPICS: Flags = ALWAYS.with(Flags::PUBSUB);
 
-const SUBSCRIPTION: Flags = ALWAYS.with(NOSCRIPT).with(Flags::PUBSUB);
+const SUBSCRIPTION: Flags = ALWAYS
+    .with(NOSCRIPT)
+    .with(Flags::PUBSUB)
+    .with(Flags::ENDS_BATCH);
 
 pub(crate) const ROWS: &[Spec] = &Group::PubSub.rows([
     Spec::session("subscribe", -2, |args| subscribe_to(Family::Channel, args))

@@ -12,6 +12,7 @@ use crate::resp::Reply;
 const SINCE: &str = "2.8.4";
 
 pub(crate) const ROWS: &[Spec] = &[container::row("sentinel", SUBCOMMANDS)
+    .flags(Flags::ENDS_BATCH)
     .flags(Flags::SENTINEL)
     .flags(Flags::NODE_LOCAL)
     .docs(

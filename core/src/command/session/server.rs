@@ -12,6 +12,7 @@ use crate::resp::Reply;
 
 pub(crate) const ROWS: &[Spec] = &Group::Server.rows([
     Spec::session("info", -1, info)
+        .flags(Flags::ENDS_BATCH)
         .flags(Flags::SENTINEL)
         .flags(ALWAYS.with(Flags::DANGEROUS))
         .about(

@@ -21,12 +21,14 @@ const RESERVATION_MS_MAX: u64 = 60_000;
 /// The reply to a move during a SHARD PAUSE.
 pub const PAUSED: &str = "TRYAGAIN moves are paused for a backup of all shards";
 
-pub(crate) const ROWS: &[Spec] = &[container::row("shard", SUBCOMMANDS).docs(
-    Group::Cluster,
-    SINCE,
-    "",
-    "The commands that kvd shard sends",
-)];
+pub(crate) const ROWS: &[Spec] = &[container::row("shard", SUBCOMMANDS)
+    .flags(Flags::ENDS_BATCH)
+    .docs(
+        Group::Cluster,
+        SINCE,
+        "",
+        "The commands that kvd shard sends",
+    )];
 
 const SUBCOMMANDS: &[Spec] = &Group::Cluster.rows([
     row(

@@ -11,9 +11,11 @@ const TRANSACTION: Flags = ALWAYS.with(NOSCRIPT).with(Flags::ALLOW_BUSY);
 
 pub(crate) const ROWS: &[Spec] = &Group::Transactions.rows([
     Spec::session("multi", 1, |_| Ok(Effect::Multi))
+        .flags(Flags::PREPARES)
         .flags(TRANSACTION.with(FAST).with(Flags::IMMEDIATE))
         .about("1.2.0", "", "Starts a transaction"),
     Spec::session("exec", 1, |_| Ok(Effect::Exec))
+        .flags(Flags::PREPARES)
         .role(Role::Exec)
         .flags(
             ALWAYS
@@ -24,9 +26,11 @@ pub(crate) const ROWS: &[Spec] = &Group::Transactions.rows([
         .complexity("Depends on the queued commands")
         .about("1.2.0", "", "Executes the queued commands atomically"),
     Spec::session("discard", 1, |_| Ok(Effect::Discard))
+        .flags(Flags::PREPARES)
         .flags(TRANSACTION.with(FAST).with(Flags::IMMEDIATE))
         .about("2.0.0", "", "Discards the queued commands"),
     Spec::session("watch", -2, watch)
+        .flags(Flags::ENDS_BATCH)
         .role(Role::Watch)
         .access(KeyFlags::INSPECT)
         .keys(1, -1, 1)
@@ -38,6 +42,7 @@ pub(crate) const ROWS: &[Spec] = &Group::Transactions.rows([
             "Aborts the next EXEC if one of these keys changes",
         ),
     Spec::session("unwatch", 1, |_| Ok(Effect::Unwatch))
+        .flags(Flags::PREPARES)
         .flags(TRANSACTION.with(FAST))
         .about("2.2.0", "", "Stops watching all keys"),
 ]);

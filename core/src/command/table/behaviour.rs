@@ -49,6 +49,17 @@ pub enum Role {
     ChangeIndex,
 }
 
+/// How a session command relates to the other requests that its connection has sent.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Batching {
+    /// It runs after the earlier requests. Later writes may have been applied by then.
+    Joins,
+    /// It only changes the meaning of later requests, so it runs as soon as it is parsed.
+    Prepares,
+    /// No later request may begin before it has ended.
+    Ends,
+}
+
 /// Which arguments are channels that need a permission.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Channels {
@@ -159,6 +170,18 @@ impl Spec {
         match self.is_read() || self.is_write() {
             true => Some(self),
             false => self.behaviour().logged.map(|Hook(row)| row),
+        }
+    }
+
+    /// How this session command is batched.
+    #[doc(hidden)]
+    pub fn batching(&self) -> Batching {
+        if self.has(Flags::PREPARES) {
+            Batching::Prepares
+        } else if self.has(Flags::ADMIN) || self.inherits(Flags::ENDS_BATCH) {
+            Batching::Ends
+        } else {
+            Batching::Joins
         }
     }
 

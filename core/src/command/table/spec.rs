@@ -158,7 +158,7 @@ impl Flags {
 
     /// Dangerous but not administrative (KEYS, FLUSHALL). Not shown by COMMAND.
     pub const DANGEROUS: Flags = Flags::of(1 << 24);
-    /// Takes time proportional to the data, so it is not batched with writes or run on an I/O
+    /// Takes time proportional to the data, so its work is limited among writes and on an I/O
     /// thread. Not shown by COMMAND.
     pub const COSTLY: Flags = Flags::of(1 << 25);
     /// Reads this node's applied state without a read barrier. Not shown by COMMAND.
@@ -221,6 +221,11 @@ impl Flags {
     /// Its newer forms passed the `check` of older members, so ONCE has stored their errors. Below
     /// their level it still runs, and must fail as it did.
     pub(crate) const CHECKS_LEVEL: Flags = Flags::of(1 << 55);
+
+    /// See [`Batching::Ends`](crate::command::Batching::Ends).
+    pub(crate) const ENDS_BATCH: Flags = Flags::of(1 << 56);
+    /// See [`Batching::Prepares`](crate::command::Batching::Prepares).
+    pub(crate) const PREPARES: Flags = Flags::of(1 << 57);
 
     /// The flags that clients see, with Redis's names and in Redis's order.
     pub const SHOWN: &'static [(Flags, &'static str)] = &[

@@ -75,6 +75,12 @@ impl<'a> Txn<'a> {
         }
     }
 
+    /// Starts a step of a batch, whose limits do not depend on the steps before it.
+    #[doc(hidden)]
+    pub fn begin_step(&mut self) {
+        self.derived_bytes = 0;
+    }
+
     /// Charges the work of a command.
     #[inline]
     pub(crate) fn spend(&mut self, units: u64) {
@@ -84,6 +90,18 @@ impl<'a> Txn<'a> {
             let left = if self.is_past_room { light } else { any };
             *left = left.saturating_sub(units);
         }
+    }
+
+    /// Returns the units that `run` has charged, and gives them back.
+    pub(crate) fn uncharged<T>(&mut self, run: impl FnOnce(&mut Self) -> T) -> (T, u64) {
+        let unlimited = Room {
+            any: u64::MAX,
+            light: u64::MAX,
+        };
+        let room = std::mem::replace(&mut self.room, unlimited);
+        let result = run(self);
+        let left = std::mem::replace(&mut self.room, room);
+        (result, u64::MAX - left.any.min(left.light))
     }
 
     /// Whether the room had been spent when the batch began.

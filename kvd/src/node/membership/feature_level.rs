@@ -12,7 +12,7 @@ use std::time::Duration;
 use derive_new::new;
 use kvd_core::keyspace::Db;
 use kvd_core::keyspace::collection::ENGINE_VALUE_BYTES;
-use kvd_core::level::{DATA_TYPES_LEVEL, DOCUMENTS_LEVEL, FEATURE_LEVEL, FIRST_LEVEL};
+use kvd_core::level::{DATA_TYPES_LEVEL, DOCUMENTS_LEVEL, FEATURE_LEVEL, FIRST_LEVEL, STEPS_LEVEL};
 use kvd_core::lock::Locked as _;
 use kvd_core::resp::{Reply, refusal};
 use kvd_core::{command, storage};
@@ -67,6 +67,9 @@ impl Levels {
         }
         if group.author.is_some() {
             self.require_level("client|tracking", DATA_TYPES_LEVEL)?;
+        }
+        if group.steps.is_some() {
+            self.require_level("exec", STEPS_LEVEL)?;
         }
         if group.is_divisible() {
             self.require_level("ft.create", DOCUMENTS_LEVEL)?;

@@ -1,102 +1,197 @@
-//! The batching rules: which pipelined requests execute together.
-//!
-//! A batch with a write becomes one proposal, and its reads execute in order inside the entry. A
-//! batch of only reads shares one read barrier.
+//! The steps that a connection has received and not yet answered.
 
-use kvd_core::command::Flags;
+use std::collections::VecDeque;
+
+use kvd_core::command::{Action, Batching, Flags};
 use kvd_core::resp::Reply;
 
 use crate::server::request::Request;
+use crate::server::session::Watched;
 
-/// The most requests in a batch, which bounds the memory that a pipeline holds.
-const COMMANDS_MAX: usize = 1024;
-/// A batch is full when another request like its last would take it beyond this size. It is in memory
+/// The most steps in a batch, which bounds the memory that a pipeline holds.
+const STEPS_MAX: usize = 1024;
+
+/// A batch is full when another step like its last would take it beyond this size. It is in memory
 /// twice while it is proposed.
 const BYTES_MAX: usize = 1 << 20;
-/// The most reads in a batch with writes, because the apply worker holds all their replies at once.
-const READS_WITH_WRITES_MAX: usize = 128;
 
-/// Consecutive requests in one database that have not been executed yet.
+/// An idle connection keeps memory for this many steps.
+const STEPS_KEPT: usize = 16;
+
+/// The work for one reply. A batch is cut only between steps.
+pub(super) enum BatchStep {
+    /// A reply that needs no execution but has to keep its place.
+    Reply(Reply),
+    /// A read or a write.
+    Command(Request),
+    /// A read or a write that may wait for a key.
+    Blocking(Request),
+    /// A command about the connection, the node or the cluster. One in a transaction has no action
+    /// yet, since that depends on the commands before it.
+    Local(Request, Option<Box<Action>>),
+    Transaction(Box<TransactionStep>),
+}
+
+/// An EXEC with its queued commands.
+pub(super) struct TransactionStep {
+    pub(super) exec: Request,
+    /// None of them blocks or is a transaction.
+    pub(super) parts: Vec<BatchStep>,
+    pub(super) watched: Watched,
+    /// It is the last step of its batch, and begins when the earlier replies are written.
+    pub(super) runs_alone: bool,
+    /// MONITOR shows it after its outcome is known. Other steps appear when they are parsed.
+    pub(super) is_shown_late: bool,
+}
+
+impl BatchStep {
+    /// The parts of a transaction, or else the step itself.
+    #[inline]
+    pub(super) fn parts(&self) -> &[BatchStep] {
+        match self {
+            BatchStep::Transaction(transaction) => &transaction.parts,
+            _ => std::slice::from_ref(self),
+        }
+    }
+
+    pub(super) fn parts_mut(&mut self) -> &mut [BatchStep] {
+        match self {
+            BatchStep::Transaction(transaction) => &mut transaction.parts,
+            _ => std::slice::from_mut(self),
+        }
+    }
+
+    /// The request that its reply answers, unless that reply is known.
+    pub(super) fn request(&self) -> Option<&Request> {
+        match self {
+            BatchStep::Reply(_) => None,
+            BatchStep::Command(request)
+            | BatchStep::Blocking(request)
+            | BatchStep::Local(request, _) => Some(request),
+            BatchStep::Transaction(transaction) => Some(&transaction.exec),
+        }
+    }
+
+    /// The requests of its parts.
+    pub(super) fn requests(&self) -> impl Iterator<Item = &Request> + Clone {
+        self.parts().iter().filter_map(BatchStep::request)
+    }
+
+    /// Its reads and writes that never wait.
+    #[inline]
+    pub(super) fn commands(&self) -> impl Iterator<Item = &Request> + Clone {
+        self.parts().iter().filter_map(|part| match part {
+            BatchStep::Command(request) => Some(request),
+            _ => None,
+        })
+    }
+
+    #[inline]
+    pub(super) fn has_commands(&self) -> bool {
+        self.commands().next().is_some()
+    }
+
+    #[inline]
+    pub(super) fn writes(&self) -> bool {
+        self.commands().any(|request| request.spec.is_write())
+    }
+
+    /// Its PUBLISH and SPUBLISH requests.
+    pub(super) fn messages(&self) -> impl Iterator<Item = &Request> {
+        let publishes = Flags::PUBSUB.with(Flags::MAY_REPLICATE);
+        self.requests()
+            .filter(move |request| request.spec.has(publishes))
+    }
+
+    /// The keys that must be unchanged, if there are any.
+    pub(super) fn watched(&self) -> Option<&Watched> {
+        match self {
+            BatchStep::Transaction(step) if !step.watched.is_empty() => Some(&step.watched),
+            _ => None,
+        }
+    }
+
+    /// About its size in memory, and in a log entry.
+    pub(super) fn bytes(&self) -> usize {
+        match self {
+            BatchStep::Reply(reply) => reply.bytes(),
+            _ => self.requests().map(Request::bytes).sum(),
+        }
+    }
+
+    /// Whether it waits for the replies of all earlier steps, and all later requests wait for it.
+    pub(super) fn runs_alone(&self) -> bool {
+        match self {
+            BatchStep::Reply(_) | BatchStep::Command(_) => false,
+            BatchStep::Blocking(_) => true,
+            BatchStep::Local(request, _) => request.spec.batching() != Batching::Joins,
+            BatchStep::Transaction(transaction) => transaction.runs_alone,
+        }
+    }
+}
+
+/// The reads and writes of these steps.
+#[inline]
+pub(super) fn commands(steps: &[BatchStep]) -> impl Iterator<Item = &Request> + Clone {
+    steps.iter().flat_map(BatchStep::commands)
+}
+
+/// Steps in the order of their replies.
 #[derive(Default)]
 pub(super) struct Batch {
-    pub(super) requests: Vec<Request>,
-    /// One slot per reply, in order: a reply that is already known, or `None` for the next of
-    /// `requests`.
-    pub(super) order: Vec<Option<Reply>>,
+    steps: VecDeque<BatchStep>,
     bytes: usize,
-    last_bytes: usize,
-    reads: usize,
-    has_costly_read: bool,
-    has_lone_read: bool,
+    is_closed: bool,
 }
 
 impl Batch {
-    /// Whether `request`, of `bytes` bytes, may join. If not, the batch must be executed first.
-    pub(super) fn accepts(&self, request: &Request, bytes: usize, entry_bytes_max: usize) -> bool {
-        if runs_alone(request) || self.bytes + bytes > entry_bytes_max {
-            return false;
-        }
-        if !self.has_writes() && !request.spec.is_write() {
-            return true;
-        }
-        // Every member executes the reads of an entry, so they must be few and cheap.
-        self.reads < READS_WITH_WRITES_MAX && !self.has_costly_read && !request.is_costly_read()
-    }
-
-    /// Whether the batch must be executed before anything else joins.
-    pub(super) fn is_full(&self) -> bool {
-        self.has_lone_read
-            || self.order.len() >= COMMANDS_MAX
-            || self.bytes + self.last_bytes > BYTES_MAX
-    }
-
-    pub(super) fn has_writes(&self) -> bool {
-        self.requests.len() > self.reads
-    }
-
-    pub(super) fn push(&mut self, request: Request, bytes: usize) {
+    pub(super) fn push(&mut self, step: BatchStep) {
+        let bytes = step.bytes();
         self.bytes += bytes;
-        self.last_bytes = bytes;
-        self.reads += usize::from(request.spec.is_read());
-        self.has_costly_read |= request.is_costly_read();
-        self.has_lone_read |= runs_alone(&request);
-        self.requests.push(request);
-        self.order.push(None);
+        self.is_closed |= step.runs_alone()
+            // The next request must find the documents of a dropped index gone.
+            || step.commands().any(Request::changes_index)
+            || self.steps.len() + 1 >= STEPS_MAX
+            || self.bytes + bytes > BYTES_MAX;
+        self.steps.push_back(step);
     }
 
-    /// Adds a reply that needs no execution but has to keep its place.
-    pub(super) fn push_reply(&mut self, reply: Reply) {
-        self.bytes += reply.bytes();
-        self.order.push(Some(reply));
+    /// Whether it must be executed before the next request is parsed.
+    pub(super) fn is_closed(&self) -> bool {
+        self.is_closed
     }
 
-    /// See [`resolve`].
-    pub(super) fn resolve(&mut self, answer: impl FnMut(&Request) -> Option<Reply>) {
-        resolve(&mut self.requests, &mut self.order, answer);
-        self.count_reads();
+    pub(super) fn len(&self) -> usize {
+        self.steps.len()
     }
 
-    /// Must follow the removal of requests.
-    pub(super) fn count_reads(&mut self) {
-        self.reads = self.requests.iter().filter(|it| it.spec.is_read()).count();
+    pub(super) fn is_empty(&self) -> bool {
+        self.steps.is_empty()
     }
-}
 
-/// Replaces each request for which `answer` has a reply by that reply in `order`.
-pub(super) fn resolve(
-    requests: &mut Vec<Request>,
-    order: &mut [Option<Reply>],
-    mut answer: impl FnMut(&Request) -> Option<Reply>,
-) {
-    let mut slots = order.iter_mut().filter(|slot| slot.is_none());
-    requests.retain(|request| {
-        let slot = slots.next().expect("every request has a slot");
-        *slot = answer(request);
-        slot.is_none()
-    });
-}
+    #[inline]
+    pub(super) fn steps(&mut self) -> &mut [BatchStep] {
+        self.steps.make_contiguous()
+    }
 
-/// A local read skips the read barrier, and a costly scan holds one of few permits.
-fn runs_alone(request: &Request) -> bool {
-    request.spec.has(Flags::LOCAL) || request.scans_keys() && request.is_costly_read()
+    /// Takes the first step, which must exist. After the last one the batch is open again.
+    #[inline]
+    pub(super) fn pop(&mut self) -> BatchStep {
+        let step = self.steps.pop_front().expect("the caller has seen a step");
+        if self.steps.is_empty() {
+            // This also rewinds the ring, so the next steps are contiguous.
+            self.steps.clear();
+            self.steps.shrink_to(STEPS_KEPT);
+            self.bytes = 0;
+            self.is_closed = false;
+        }
+        step
+    }
+
+    /// Drops the first `count` steps, which have been answered.
+    pub(super) fn discard(&mut self, count: usize) {
+        for _ in 0..count {
+            self.pop();
+        }
+    }
 }

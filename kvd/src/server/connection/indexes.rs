@@ -7,7 +7,6 @@ use kvd_core::command::data::search::{ACCESS_CHECK, DELETION_WAIT, deletes_docum
 use kvd_core::command::{self, Spec};
 use kvd_core::resp::Reply;
 
-use super::Connection;
 use super::cut_off::CutOffGuard;
 use super::socket::Disconnected;
 use crate::server::host::internal;
@@ -15,39 +14,28 @@ use crate::server::reads::Reader;
 use crate::server::request::Request;
 use crate::server::session::{Session, Watched};
 
-impl Connection {
-    /// Returns whether the request may run. Otherwise it has its error reply.
-    pub(super) async fn admit_index_change(
-        &mut self,
-        request: &Request,
-    ) -> Result<bool, Disconnected> {
-        if self.session.login.restricted().is_none() && !deletes(request) {
-            return Ok(true);
-        }
-        // The check would not hold at EXEC, which may run the request in another database.
-        if self.session.transaction.is_some() {
-            self.shared.stats.metrics.refused(request.spec);
-            self.reject(Reply::error(
-                "NOPERM a user with limited permissions cannot change an index in a transaction",
-            ));
-            return Ok(false);
-        }
-        self.execute_batch().await?;
-        let guard = CutOffGuard::new(&self.session, true);
-        let checked = Box::pin(read_as(
-            &mut self.session,
-            &self.shared.reader,
-            &ACCESS_CHECK,
-            request,
+/// Whether [`check_index_change`] must follow the earlier requests, and precede this one.
+#[inline]
+pub(super) fn needs_index_check(session: &Session, request: &Request) -> bool {
+    request.changes_index() && (session.login().restricted().is_some() || deletes(request))
+}
+
+/// Returns an error reply unless the request may run.
+pub(super) async fn check_index_change(
+    session: &mut Session,
+    reader: &Reader,
+    request: &Request,
+) -> Result<Reply, Disconnected> {
+    // The check would not hold at EXEC, which may run the request in another database.
+    if session.transaction().is_some() {
+        return Ok(Reply::error(
+            "NOPERM a user with limited permissions cannot change an index in a transaction",
         ));
-        let reply = guard.run(checked).await?;
-        if reply.is_error() {
-            self.shared.stats.metrics.refused(request.spec);
-            self.reject(reply);
-            return Ok(false);
-        }
-        Ok(true)
     }
+    let guard = CutOffGuard::new(session, true);
+    guard
+        .run(Box::pin(read_as(session, reader, &ACCESS_CHECK, request)))
+        .await
 }
 
 /// The reply to a request that has been applied without an error.
@@ -75,9 +63,10 @@ async fn read_as(
     spec: &'static Spec,
     request: &Request,
 ) -> Reply {
+    session.forget_barrier();
     let read = Request {
         spec,
-        grant: session.login.grant(),
+        grant: session.login().grant(),
         ..request.clone()
     };
     match reader

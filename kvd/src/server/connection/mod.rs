@@ -1,30 +1,26 @@
-//! One client connection and its event loop. It owns the socket, and passes its [`Session`] and
-//! its requests to the server's parts.
+//! One client connection and its event loop. It passes the [`Session`] to three parts:
 //!
-//! The loop reads input (`socket`), parses and checks requests (`pipeline`, `authorization`), collects
-//! them (`batch`), has them executed (`inline_reads`, `reads`, `writes`, `blocking`, `transaction` or
-//! `dispatch`) and writes the replies in request order. Push messages follow the pending replies, so
-//! a stale value never follows its invalidation.
+//! | part | job |
+//! | --- | --- |
+//! | `plan` | turns requests into the steps of a `batch`, without I/O |
+//! | `execute` | executes a batch, usually with one proposal or one read barrier |
+//! | `output` | writes the replies in request order |
+//!
+//! A batch takes all that the client has sent, until it is full or a command ends it. Push messages
+//! follow the replies of the executed steps, so a stale value never follows its invalidation.
 
 mod affinity;
-mod authorization;
 mod batch;
-mod blocking;
 mod cut_off;
-mod dispatch;
-mod held_replies;
+mod execute;
+mod gate;
 mod indexes;
-mod inline_reads;
+mod input;
+mod output;
 mod pause;
-mod permissions;
-mod pipeline;
-mod reads;
-mod redirect;
+mod plan;
 mod slots;
 mod socket;
-mod sync;
-mod transaction;
-mod writes;
 
 use std::future::{Future, poll_fn};
 use std::sync::Arc;
@@ -36,43 +32,49 @@ use kvd_core::command::session::effect::ReplyMode;
 use kvd_core::resp::{self, Reply, RequestParser};
 use tokio::runtime::Handle;
 use tokio::sync::broadcast;
-use tokio::time::Instant;
 
 use self::affinity::Affinity;
 pub(super) use self::affinity::LastClient;
-use self::batch::Batch;
-use self::slots::Placer;
+use self::batch::BatchStep;
+use self::execute::BatchExecutor;
+use self::gate::RequestGate;
+use self::indexes::{check_index_change, needs_index_check};
+use self::input::{NextInput, next_input};
+use self::output::ReplyWriter;
+use self::pause::Paused;
+use self::plan::Planner;
 use self::socket::{Disconnected, Socket};
 use super::clients::ClientEntry;
 use super::lobby::EarlyInput;
-use super::reads::Claim;
 use super::request::Request;
-use super::session::{Delivery, Session};
+use super::session::Session;
 use super::shared::Shared;
 use crate::env::{self, BoxFuture, Stream};
 
 /// When the server stops, requests that are already on their way get this long to arrive.
 const STOP_GRACE: Duration = Duration::from_millis(100);
 
-/// A blocking command gets this long to finish after the client has closed its writing side. The
-/// server cannot tell a client that still waits for replies from one that is gone.
-const HALF_CLOSE_GRACE: Duration = Duration::from_secs(1);
+/// The query buffer limit before authentication, as in Redis.
+const UNAUTHENTICATED_QUERY_BYTES_MAX: usize = 1 << 20;
 
 /// A client's socket, with the requests and replies in transit.
 pub(super) struct Connection {
     shared: Arc<Shared>,
     session: Session,
-    settings_version: u64,
-    socket: Socket,
     parser: RequestParser,
-    /// The failure to confirm the users, which the rest of a pipeline shares instead of waiting again.
-    confirmation: Result<(), Reply>,
-    batch: Batch,
-    /// The most requests of one proposal: a few more than apply last executed of a longer one.
-    window: usize,
-    /// The memory of a transaction's reads, until its reply has a place.
-    claim: Option<Claim>,
+    gate: RequestGate,
+    planner: Planner,
+    executor: BatchExecutor,
+    output: ReplyWriter,
     affinity: Affinity,
+}
+
+/// How a round of input has ended.
+enum RoundEnd {
+    /// All complete requests are answered. The next one lacks this many bytes.
+    Answered { needed: usize },
+    /// The client is still sending. The next round continues the batch.
+    MoreInput,
 }
 
 /// The reason that an idle connection wakes up.
@@ -85,17 +87,16 @@ enum Event {
 
 impl Connection {
     pub(super) fn new(shared: Arc<Shared>, stream: Stream, entry: Arc<ClientEntry>) -> Self {
-        let settings_version = shared.settings.version();
+        let metrics = &shared.stats.metrics;
+        let socket = Socket::new(stream, entry.clone(), metrics.clone());
         Connection {
-            socket: Socket::new(stream, entry.clone(), shared.stats.metrics.clone()),
             session: shared.new_session(entry),
-            shared,
-            settings_version,
             parser: RequestParser::new(resp::Limits::default()),
-            confirmation: Ok(()),
-            batch: Batch::default(),
-            window: usize::MAX,
-            claim: None,
+            gate: RequestGate::new(shared.host.clone(), shared.logins.clone()),
+            planner: Planner::new(shared.clone()),
+            executor: BatchExecutor::new(shared.clone()),
+            output: ReplyWriter::new(socket, metrics.clone()),
+            shared,
             affinity: Affinity::home(),
         }
     }
@@ -103,10 +104,10 @@ impl Connection {
     /// Starts with the requests that came during the node's start.
     pub(super) fn after(mut self, early: EarlyInput) -> Self {
         if !early.login.is_empty() {
-            self.session.reply_mode = ReplyMode::Skip;
+            self.output.set_mode(ReplyMode::Skip);
         }
-        self.socket.input = early.login;
-        self.socket.input.unsplit(early.unanswered);
+        self.output.socket().input = early.login;
+        self.output.socket().input.unsplit(early.unanswered);
         self
     }
 
@@ -115,7 +116,7 @@ impl Connection {
             Ok(Some(runtime)) => self.move_to(&runtime),
             Err(Disconnected) if self.session.entry.reliance.must_close() => {
                 // The replies before the abandoned command, if the socket takes them at once.
-                self.socket.flush().now_or_never();
+                self.output.socket().flush().now_or_never();
                 self.end();
             }
             Ok(None) | Err(Disconnected) => self.end(),
@@ -125,28 +126,32 @@ impl Connection {
     /// Returns the runtime to continue on, or `None` when the connection is closed.
     async fn serve(&mut self) -> Result<Option<Handle>, Disconnected> {
         loop {
-            let changes = self.shared.settings.version();
-            if changes != self.settings_version {
-                (self.session.settings, self.settings_version) =
-                    (self.shared.settings.get(), changes);
-            }
-            self.confirmation = Ok(());
+            self.gate.forget_failure();
             self.shared.logins.access.notice_pause();
             self.session.refresh_login();
             self.update_input_limits();
-            let needed = self.process_input().await?;
+            let end = self.process_input().await?;
             if self.session.tracker.is_on() {
                 self.session.entry.inbox.reads_answered();
             }
-            if !self.session.closing {
-                self.deliver().await?;
-                self.socket.flush().await?;
+            if !self.session.is_closing() {
+                self.output.deliver(&mut self.session).await?;
+                self.output.socket().flush().await?;
             }
+            let RoundEnd::Answered { needed } = end else {
+                // A long pipeline must not starve the other connections of this thread.
+                tokio::task::yield_now().await;
+                continue;
+            };
             // On a stop, close right after a reply, before the client sends its next request.
             let is_idle = needed == 0 && !self.affinity.must_leave();
-            self.session.closing |= is_idle && self.shared.clients.is_stopping();
-            if self.session.closing || self.socket.has_overflowed() {
-                return Box::pin(self.close()).await.map(|()| None);
+            if is_idle && self.shared.clients.is_stopping() {
+                self.session.close();
+            }
+            if self.session.is_closing() || self.output.socket().has_overflowed() {
+                return Box::pin(self.output.close(self.session.protocol()))
+                    .await
+                    .map(|()| None);
             }
             // Push messages can be large and come at any time, so they stay off the Raft thread.
             let gets_pushes = self.session.subscriptions.any() || self.session.tracker.is_on();
@@ -161,16 +166,133 @@ impl Connection {
         }
     }
 
+    /// Plans and executes the requests that have arrived.
+    async fn process_input(&mut self) -> Result<RoundEnd, Disconnected> {
+        let mut has_executed = false;
+        let needed = loop {
+            if self.session.is_closing() {
+                break 0;
+            }
+            let pending = self.planner.batch().len();
+            match next_input(
+                &mut self.parser,
+                self.output.socket(),
+                &mut self.affinity,
+                pending,
+            ) {
+                NextInput::Args(args) => {
+                    // The rare waits are boxed, because they would enlarge the future of every round.
+                    if let Some(mut request) = self.planner.admit(&mut self.session, args)
+                        && (!self.may_wait(&request)
+                            || Box::pin(self.wait_for(&mut request)).await?)
+                    {
+                        self.planner.add(&mut self.session, request);
+                    }
+                }
+                NextInput::Incomplete(needed) if !self.extend_batch(needed) => break needed,
+                // Replies and push messages must leave, however long the client keeps sending.
+                NextInput::Incomplete(_) if has_executed => return Ok(RoundEnd::MoreInput),
+                NextInput::Incomplete(_) => {}
+                NextInput::Invalid(reply) => {
+                    self.planner.batch().push(BatchStep::Reply(reply));
+                    self.session.close();
+                }
+                NextInput::Http => {
+                    tracing::warn!(client = %self.session.entry.addr, "HTTP request on the client port");
+                    self.execute_batch().await?;
+                    return Err(Disconnected);
+                }
+            }
+            if self.planner.batch().is_closed() {
+                self.execute_batch().await?;
+                self.update_input_limits();
+                has_executed = true;
+            }
+        };
+        self.execute_batch().await?;
+        Ok(RoundEnd::Answered { needed })
+    }
+
+    /// Reads input that has already arrived, for the open batch. Returns whether there was any.
+    fn extend_batch(&mut self, needed: usize) -> bool {
+        !self.planner.batch().is_empty()
+            && !self.affinity.must_leave()
+            && !self.session.entry.is_killed()
+            && !self.shared.clients.is_stopping()
+            && self.output.socket().try_fill(needed)
+    }
+
+    fn execute_batch(&mut self) -> impl Future<Output = Result<(), Disconnected>> {
+        self.executor
+            .execute(&mut self.session, &mut self.output, self.planner.batch())
+    }
+
+    #[inline]
+    fn may_wait(&self, request: &Request) -> bool {
+        self.shared.clients.pause.any()
+            || self.gate.holds(&self.session, request)
+            || needs_index_check(&self.session, request)
+    }
+
+    /// Waits for what must precede the planning of a request. Returns whether it may run.
+    async fn wait_for(&mut self, request: &mut Request) -> Result<bool, Disconnected> {
+        if let Some(paused) = Paused::of(&self.shared, &self.session, request).await {
+            self.execute_batch().await?;
+            let socket = self.output.socket();
+            socket.report_running(request);
+            if !paused
+                .wait(&self.shared.clients, &self.session, socket)
+                .await
+            {
+                self.session.close();
+                return Ok(false);
+            }
+        }
+        if !self
+            .gate
+            .pass(
+                &mut self.session,
+                self.output.socket(),
+                &mut self.planner,
+                request,
+            )
+            .await?
+        {
+            return Ok(false);
+        }
+        if needs_index_check(&self.session, request) {
+            self.execute_batch().await?;
+            let reply = check_index_change(&mut self.session, &self.shared.reader, request).await?;
+            if reply.is_error() {
+                self.planner.refuse(&mut self.session, request.spec, reply);
+                return Ok(false);
+            }
+        }
+        Ok(true)
+    }
+
+    /// Applies the input limits that match the current settings and the authentication state.
+    fn update_input_limits(&mut self) {
+        self.session.refresh_settings(&self.shared.settings);
+        let is_authenticated = self.session.is_authenticated();
+        self.parser.set_authenticated(is_authenticated);
+        let mut limit = self.session.settings().client_query_buffer_limit;
+        if !is_authenticated {
+            limit = limit.min(UNAUTHENTICATED_QUERY_BYTES_MAX);
+        }
+        self.output.socket().query_bytes_max = limit;
+    }
+
     /// Waits for more input, and writes push messages and MONITOR lines meanwhile.
     async fn wait_for_input(&mut self, needed: usize) -> Result<(), Disconnected> {
-        while !self.socket.has_overflowed() {
-            if !self.session.entry.is_killed() && self.socket.fill_from_read_ahead() {
+        while !self.output.socket().has_overflowed() {
+            if !self.session.entry.is_killed() && self.output.socket().fill_from_read_ahead() {
                 // A long queue must not starve the other connections of this thread.
                 tokio::task::yield_now().await;
                 break;
             }
-            let idle = self.session.settings.timeout;
-            let may_idle = self.session.monitor.is_some() || self.session.subscriptions.any();
+            let idle = self.session.settings().timeout;
+            let may_idle = self.session.is_monitor() || self.session.subscriptions.any();
             let event = if idle.is_zero() || may_idle {
                 self.next_event(needed).await
             } else {
@@ -180,21 +302,23 @@ impl Connection {
             match event? {
                 Event::Input => break,
                 Event::Stop => {
-                    let fill = poll_fn(|cx| self.socket.poll_fill(cx, needed));
+                    let fill = poll_fn(|cx| self.output.socket().poll_fill(cx, needed));
                     let filled = tokio::time::timeout(STOP_GRACE, fill).await;
                     return filled.map_err(|_| Disconnected)?;
                 }
                 Event::Push => {
-                    self.refresh_doubtful_login().await;
-                    if self.deliver().await.is_err() || self.session.closing {
+                    self.gate.refresh_doubtful_login(&mut self.session).await;
+                    if self.output.deliver(&mut self.session).await.is_err()
+                        || self.session.is_closing()
+                    {
                         return Err(Disconnected);
                     }
                 }
                 Event::MonitorLine(Ok(line)) => {
                     resp::write(
                         &Reply::simple(line),
-                        self.session.protocol,
-                        &mut self.socket.out,
+                        self.session.protocol(),
+                        &mut self.output.socket().out,
                     );
                 }
                 Event::MonitorLine(Err(_)) => {
@@ -202,14 +326,15 @@ impl Connection {
                     return Err(Disconnected);
                 }
             }
-            self.socket.flush().await?;
+            self.output.socket().flush().await?;
         }
         Ok(())
     }
 
     async fn next_event(&mut self, needed: usize) -> Result<Event, Disconnected> {
-        let (shared, entry, socket) = (&self.shared, &self.session.entry, &mut self.socket);
-        let monitor = self.session.monitor.as_mut();
+        let shared = &self.shared;
+        let socket = self.output.socket();
+        let (entry, monitor) = self.session.event_sources();
         let mut line = std::pin::pin!(monitor.map(|monitor| monitor.lines.recv()));
         poll_fn(|cx| {
             // Checked first, so that a client whose input never pauses can be killed too.
@@ -238,81 +363,8 @@ impl Connection {
         .await
     }
 
-    /// Writes the pending push messages. Fails if the inbox has overflowed.
-    async fn deliver(&mut self) -> Result<(), Disconnected> {
-        if !self.session.entry.inbox.any() {
-            return Ok(());
-        }
-        let delivery = self.session.begin_delivery();
-        self.send_pushes(delivery).await
-    }
-
-    async fn send_pushes(&mut self, mut delivery: Delivery) -> Result<(), Disconnected> {
-        // HELLO delivers within a transaction. Other reads must not wait for this socket.
-        self.claim = None;
-        while let Some(pushes) = self
-            .session
-            .next_pushes(&mut delivery)
-            .map_err(|_| Disconnected)?
-        {
-            for push in pushes {
-                resp::write(&push, self.session.protocol, &mut self.socket.out);
-            }
-            self.socket.flush().await?;
-        }
-        Ok(())
-    }
-
-    /// Waits for `work`. If the client goes or the server stops first, marks the connection as
-    /// closing and returns `None`.
-    async fn wait_with_grace<T>(
-        &mut self,
-        work: impl Future<Output = T>,
-        grace: Duration,
-    ) -> Option<T> {
-        let clients = &self.shared.clients;
-        let done = self.socket.while_served(clients, work, grace).await;
-        self.session.closing |= done.is_none();
-        done
-    }
-
-    /// Records requests that executed together.
-    fn count(&self, requests: &[Request], failed: impl Fn(usize) -> bool, started: Instant) {
-        let stats = &self.shared.stats;
-        stats.count(&self.session, requests, failed, started);
-    }
-
-    fn placer(&self) -> Placer<'_> {
-        Placer {
-            session: &self.session,
-            routing: &self.shared.routing,
-        }
-    }
-
-    /// Encodes the known replies before the next request, and returns their number.
-    fn put_known(&mut self, order: &[Option<Reply>]) -> usize {
-        let known = order.iter().map_while(Option::as_ref);
-        known.inspect(|reply| self.put(reply)).count()
-    }
-
-    /// Encodes a reply, unless CLIENT REPLY suppresses it.
-    fn put(&mut self, reply: &Reply) {
-        match self.session.reply_mode {
-            ReplyMode::On => {}
-            ReplyMode::Off => return,
-            ReplyMode::Skip => {
-                self.session.reply_mode = ReplyMode::On;
-                return;
-            }
-        }
-        if let Some(prefix) = reply.error_prefix() {
-            self.shared.stats.metrics.error(prefix);
-        }
-        resp::write(reply, self.session.protocol, &mut self.socket.out);
-    }
-
     fn move_to(mut self, runtime: &Handle) {
-        match self.socket.take_stream().detach() {
+        match self.output.socket().take_stream().detach() {
             Ok(attach) => env::spawn_on(runtime, async move {
                 match attach() {
                     Ok(stream) => {
@@ -330,27 +382,15 @@ impl Connection {
     }
 
     fn resume(mut self, stream: Stream) -> BoxFuture<'static, ()> {
-        self.socket.set_stream(stream);
+        self.output.socket().set_stream(stream);
         Box::pin(self.run())
-    }
-
-    async fn close(&mut self) -> Result<(), Disconnected> {
-        if self.socket.has_overflowed() {
-            let limit = self.socket.query_bytes_max;
-            self.session.reply_mode = ReplyMode::On;
-            self.put(&Reply::error(format!(
-                "ERR client query buffer limit of {limit} bytes exceeded; send less before reading \
-                 replies, or raise client-query-buffer-limit"
-            )));
-        }
-        self.socket.close().await
     }
 
     fn end(&mut self) {
         self.session.stop_listening();
         self.session.tracker.untrack();
         // Free the descriptor before the client's slot.
-        drop(self.socket.take_stream());
+        drop(self.output.socket().take_stream());
         self.shared.clients.all().remove(&self.session.entry.id);
     }
 }

@@ -5,43 +5,58 @@ use std::time::Duration;
 use kvd_core::command::replicated::eval::ScriptOperation;
 use kvd_core::command::{Flags, Role};
 
-use super::Connection;
-use super::socket::Disconnected;
+use super::socket::Socket;
 use crate::node::ReadLevel;
+use crate::server::clients::Clients;
 use crate::server::request::Request;
+use crate::server::session::Session;
 use crate::server::shared::Shared;
 use crate::{env, scripting};
 
-impl Connection {
-    /// Waits while a pause holds this command. Returns false if the connection is to close.
-    pub(super) async fn wait_for_pause(&mut self, request: &Request) -> Result<bool, Disconnected> {
-        let (shared, spec) = (self.shared.clone(), request.spec);
+/// A request that has to wait for the end of a pause.
+pub(super) struct Paused {
+    writes: bool,
+}
+
+impl Paused {
+    /// `None` if no pause holds `request`.
+    pub(super) async fn of(shared: &Shared, session: &Session, request: &Request) -> Option<Self> {
         // CLIENT is exempt, so that a pause can be ended.
         if !shared.clients.pause.holds(true)
-            || spec.inherits(Flags::CLIENT_CONTROL)
-            || self.session.entry.is_sentinel
+            || request.spec.inherits(Flags::CLIENT_CONTROL)
+            || session.entry.is_sentinel
         {
-            return Ok(true);
+            return None;
         }
-        let requests = match &self.session.transaction {
-            Some(transaction) if spec.is(Role::Exec) => transaction.requests(),
+        let requests = match session.transaction() {
+            Some(transaction) if request.spec.is(Role::Exec) => transaction.requests(),
             _ => std::slice::from_ref(request),
         };
         let mut writes = false;
         for request in requests {
-            writes = writes || counts_as_write(&shared, request, self.session.last_write).await;
+            writes = writes || counts_as_write(shared, request, session.last_write()).await;
         }
-        if !shared.clients.pause.holds(writes) {
-            return Ok(true);
-        }
-        self.execute_batch().await?;
-        self.report_running(request);
-        self.session.entry.info().paused = true;
+        shared
+            .clients
+            .pause
+            .holds(writes)
+            .then_some(Paused { writes })
+    }
+
+    /// Returns false if the client has gone, or the server stops.
+    pub(super) async fn wait(
+        self,
+        clients: &Clients,
+        session: &Session,
+        socket: &mut Socket,
+    ) -> bool {
+        session.entry.info().paused = true;
         // No grace: the write of a client that gave up must not run when the pause ends.
-        let over = self.wait_with_grace(shared.clients.pause.over(writes), Duration::ZERO);
-        let resumed = over.await.is_some();
-        self.session.entry.info().paused = false;
-        Ok(resumed)
+        let over = socket
+            .while_served(clients, clients.pause.over(self.writes), Duration::ZERO)
+            .await;
+        session.entry.info().paused = false;
+        over.is_some()
     }
 }
 

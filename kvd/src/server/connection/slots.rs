@@ -6,13 +6,14 @@
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
+use derive_new::new;
 use kvd_core::command::slots::{combined, try_again};
 use kvd_core::command::{Flags, Spec};
 use kvd_core::keyspace::{SlotUse, Verdict};
 use kvd_core::resp::Reply;
 use tokio::time::{Instant, sleep, timeout_at};
 
-use super::batch::resolve;
+use super::batch::BatchStep;
 use crate::routing::{Routing, Table, still_checking};
 use crate::server::request::Request;
 use crate::server::session::Session;
@@ -40,10 +41,10 @@ impl Hold {
 type Need = (&'static Spec, Result<SlotUse, Reply>);
 
 /// Decides where the requests of one client execute.
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, new)]
 pub(super) struct Placer<'a> {
-    pub(super) session: &'a Session,
-    pub(super) routing: &'a Routing,
+    session: &'a Session,
+    routing: &'a Routing,
 }
 
 impl Placer<'_> {
@@ -68,7 +69,7 @@ impl Placer<'_> {
             }
             let until = *hold
                 .until
-                .get_or_insert(Instant::now() + self.session.settings.hold);
+                .get_or_insert(Instant::now() + self.session.settings().hold);
             let mut changes = routing.changes();
             drop(
                 timeout_at(
@@ -105,9 +106,9 @@ impl Placer<'_> {
         if table.fence.is_some() || table.is_checking() {
             let is_allowed = match wanted {
                 // READONLY asks for stale data, which lets an operator look into a restored copy.
-                SlotUse::Read(_) => self.session.readonly && verdict == Verdict::Serve,
+                SlotUse::Read(_) => self.session.is_readonly() && verdict == Verdict::Serve,
                 SlotUse::None if spec.is_write() => spec.has(Flags::ADMIN),
-                SlotUse::None => self.session.readonly || !spec.has(Flags::INTERPRETED),
+                SlotUse::None => self.session.is_readonly() || !spec.has(Flags::INTERPRETED),
                 _ => false,
             };
             return match &table.fence {
@@ -126,31 +127,39 @@ impl Placer<'_> {
         }
     }
 
-    /// Replaces the requests that are not to be executed here by their replies in `order`.
-    pub(super) async fn place_all(
+    /// Returns the reply of each step that is not to be executed here, once no move holds any.
+    pub(super) async fn place_steps(
         self,
-        requests: &mut Vec<Request>,
-        order: &mut [Option<Reply>],
+        steps: &[BatchStep],
         hold: &mut Hold,
-    ) {
-        let needs = Vec::from_iter(requests.iter().map(|it| (it.spec, it.slot_use())));
-        let mut replies = self.place(&needs, hold).await.into_iter();
-        resolve(requests, order, |_| replies.next().flatten());
-    }
-
-    /// The same for requests that are executed as a whole, and so must share a slot.
-    pub(super) async fn place_together(
-        self,
-        requests: &[Request],
-        hold: &mut Hold,
-    ) -> Result<(), Reply> {
-        let needs = Vec::from_iter(requests.iter().map(|it| (it.spec, it.slot_use())));
-        if self.routing.shared().is_some() {
-            let mut uses = needs.iter().map(|(_, wanted)| wanted.clone());
-            uses.try_fold(SlotUse::None, |all, wanted| combined(all, wanted?))?;
+    ) -> Vec<Option<Reply>> {
+        let has_shards = self.routing.shared().is_some();
+        let mut needs: Vec<Need> = Vec::with_capacity(steps.len());
+        for step in steps {
+            let first = needs.len();
+            needs.extend(
+                step.requests()
+                    .map(|request| (request.spec, request.slot_use())),
+            );
+            // A transaction is executed as a whole, so its requests must share a slot.
+            let mut uses = needs[first..].iter().map(|(_, wanted)| wanted.clone());
+            if has_shards
+                && let Err(error) =
+                    uses.try_fold(SlotUse::None, |all, wanted| combined(all, wanted?))
+            {
+                for (_, wanted) in &mut needs[first..] {
+                    *wanted = Err(error.clone());
+                }
+            }
         }
-        let replies = self.place(&needs, hold).await;
-        replies.into_iter().flatten().next().map_or(Ok(()), Err)
+        let mut replies = self.place(&needs, hold).await.into_iter();
+        let first_refusal = |step: &BatchStep| {
+            replies
+                .by_ref()
+                .take(step.requests().count())
+                .fold(None, Option::or)
+        };
+        steps.iter().map(first_refusal).collect()
     }
 
     /// Checks a request that is being queued. Only EXEC waits for a move.

@@ -27,6 +27,7 @@ use tokio::time::{Instant, timeout, timeout_at};
 use crate::env::Stream;
 use crate::metrics::Metrics;
 use crate::server::clients::{ClientEntry, Clients};
+use crate::server::request::Request;
 
 /// Input buffers grow in steps of this size, whatever length a request announces.
 const INPUT_STEP: usize = 64 << 10;
@@ -49,6 +50,14 @@ const STALL: Duration = Duration::from_secs(60);
 const LINGER: Duration = Duration::from_secs(5);
 /// Lingering ends early when the client is silent for this long.
 const LINGER_SILENCE: Duration = Duration::from_secs(1);
+
+/// A blocking command gets this long to finish after the client has closed its writing side. The
+/// server cannot tell a client that still waits for replies from one that is gone.
+pub(super) const HALF_CLOSE_GRACE: Duration = Duration::from_secs(1);
+
+/// The time that a half-closed client gets to reach its first attempt. It is
+/// short, because a client that gave up during a failover looks the same and must take nothing.
+pub(super) const ARRIVAL_GRACE: Duration = Duration::from_millis(100);
 
 /// The client has disconnected or is being dropped, so no further reply can be sent.
 pub(super) struct Disconnected;
@@ -169,6 +178,15 @@ impl Socket {
             .store(self.out.spare_capacity(), Relaxed);
     }
 
+    /// Updates CLIENT LIST for a command that may take long.
+    pub(super) fn report_running(&self, request: &Request) {
+        self.report_buffers();
+        let mut info = self.entry.info();
+        info.command = request.spec.name;
+        info.command_bytes = request.bytes();
+        info.last = Instant::now();
+    }
+
     fn unprocessed_bytes(&self) -> usize {
         self.input.len() + self.read_ahead_bytes
     }
@@ -205,6 +223,29 @@ impl Socket {
         debug_assert!(self.read_ahead.is_empty(), "input would be reordered");
         make_room(&mut self.input, needed);
         self.report_buffers();
+        self.poll_read(cx, needed)
+    }
+
+    /// Adds to `input` what has already arrived, and returns whether there was any. The next wait for
+    /// input finds the end of the stream again.
+    pub(super) fn try_fill(&mut self, needed: usize) -> bool {
+        if self.mode != InputMode::Keep {
+            return false;
+        }
+        if self.fill_from_read_ahead() {
+            return true;
+        }
+        // Pending requests share the buffer, so more room would usually be a new one for nothing.
+        if self.input.capacity() - self.input.len() <= needed {
+            make_room(&mut self.input, needed);
+        }
+        matches!(
+            poll_fn(|cx| self.poll_read(cx, needed)).now_or_never(),
+            Some(Ok(()))
+        )
+    }
+
+    fn poll_read(&mut self, cx: &mut Context<'_>, needed: usize) -> Poll<Result<(), Disconnected>> {
         // Later requests wait in the kernel instead of filling a large buffer.
         let mut room = (&mut self.input).limit(needed.max(INPUT_KEPT));
         let read = ready!(pin!(self.stream.read_buf(&mut room)).poll(cx));

@@ -50,7 +50,7 @@ pub(super) async fn acl(
                 .map(Reply::Bulk)
                 .collect(),
         ),
-        AclRequest::WhoAmI => Reply::Bulk(session.login.name.clone()),
+        AclRequest::WhoAmI => Reply::Bulk(session.login().name.clone()),
         AclRequest::DryRun { user: name, args } => match users(host, logins).await.get(&name) {
             Some(user) => {
                 let args = Vec::from_iter(args.iter().map(|arg| &arg[..]));
@@ -98,7 +98,7 @@ async fn change_users(
     let mut batch = GroupBuilder::new(Rule::Each);
     batch.command(&args);
     let mut batch = batch.finish();
-    batch.grant = session.login.grant();
+    batch.grant = session.login().grant();
     session.entry.login.spared.store(true, SeqCst);
     let proposed = host.propose(batch).await;
     let index = proposed.index();
@@ -110,7 +110,7 @@ async fn change_users(
     {
         tracing::info!(
             client = %session.entry.addr,
-            by = acl::quoted(&session.login.name).as_str(),
+            by = acl::quoted(&session.login().name).as_str(),
             command = %acl::quoted(&args[1]),
             user = acl::quoted(&args[2]).as_str(),
             "users changed"

@@ -44,7 +44,8 @@ pub(super) fn client(
             Reply::Int(i64::from(waited))
         }
         Client::Redirectable => {
-            session.redirectable = true;
+            drop(info);
+            session.allow_redirects();
             Reply::Ok
         }
         Client::Pause { time, all } => {
@@ -113,7 +114,7 @@ fn kill(session: &mut Session, clients: &Clients, wanted: impl Fn(&ClientEntry) 
     for entry in clients.values().filter(|entry| wanted(entry)) {
         killed += 1;
         if entry.id == session.entry.id {
-            session.closing = true;
+            session.close();
         } else {
             entry.kill();
         }

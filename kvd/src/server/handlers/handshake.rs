@@ -1,8 +1,7 @@
-//! AUTH, HELLO and RESET.
+//! AUTH and HELLO.
 
 use kvd_core::command::replicated::acl::DEFAULT_USER;
-use kvd_core::command::session::effect::{Credentials, Hello, ReplyMode};
-use kvd_core::keyspace::Db;
+use kvd_core::command::session::effect::{Credentials, Hello};
 use kvd_core::resp::{Protocol, Reply, refusal};
 
 use super::replication::shown_status;
@@ -47,22 +46,21 @@ pub(crate) fn hello(
     hello: Hello,
 ) -> Reply {
     match hello.protocol {
-        Some(3) => session.protocol = Protocol::Resp3,
-        Some(_) => session.protocol = Protocol::Resp2,
+        Some(3) => session.set_protocol(Protocol::Resp3),
+        Some(_) => session.set_protocol(Protocol::Resp2),
         None => {}
     }
     let mut info = session.entry.info();
     if let Some(name) = hello.name {
         info.name = String::from_utf8_lossy(&name).into_owned();
     }
-    info.protocol = session.protocol.version();
     drop(info);
     let leads = shown_status(session, host, cut_off).role == Role::Leader;
     let text = |text: &'static str| Reply::bulk(text);
     let mut fields = vec![
         ("server", text("redis")),
         ("version", text(host.reported_redis(settings).version())),
-        ("proto", Reply::Int(session.protocol.version())),
+        ("proto", Reply::Int(session.protocol().version())),
         ("id", Reply::Int(session.entry.id as i64)),
         ("mode", text(session.mode())),
     ];
@@ -77,27 +75,6 @@ pub(crate) fn hello(
     };
     fields.push(("modules", kvd_core::command::module_list(level)));
     Reply::fields(fields)
-}
-
-/// RESET, after [`Session::stop_listening`]. It returns to RESP2.
-pub(crate) fn reset(session: &mut Session, logins: &Logins) -> Reply {
-    session.backup = None;
-    session.transaction = None;
-    (
-        session.cluster_aware,
-        session.readonly,
-        session.redirectable,
-    ) = (false, false, false);
-    session.tracker.untrack();
-    session.watched.clear();
-    session.select(Db::FIRST);
-    session.protocol = Protocol::Resp2;
-    session.reply_mode = ReplyMode::On;
-    session.login = logins.reset_login(&session.entry);
-    let mut info = session.entry.info();
-    (info.name, info.protocol, info.readonly) = (String::new(), 2, false);
-    (info.no_evict, info.no_touch) = (false, false);
-    Reply::simple("RESET")
 }
 
 /// `command` is the name for ACL LOG.
@@ -126,7 +103,7 @@ pub(super) async fn auth(
         );
     }
     if login.authenticated {
-        session.login = logins.set_login(&session.entry, login);
+        session.log_in(logins.set_login(&session.entry, login));
         return Reply::Ok;
     }
     // The name stays out of the trace: it may be a misplaced password.
@@ -147,11 +124,11 @@ fn local_login(session: &Session, logins: &Logins, name: &[u8], password: &[u8])
     if session.entry.is_sentinel {
         return Some(logins.sentinel_login(name, Some(password)));
     }
-    if !session.settings.acl_recovery || !is_loopback(&session.entry.addr) {
+    if !session.settings().acl_recovery || !is_loopback(&session.entry.addr) {
         return None;
     }
     let login = Login::local(
-        Some(session.settings.requirepass.as_deref()?),
+        Some(session.settings().requirepass.as_deref()?),
         name,
         Some(password),
     );

@@ -18,7 +18,7 @@ pub(super) async fn info(session: &Session, shared: &Shared, sections: &[String]
     let default = sections.is_empty() || named("default");
     let wanted = |name: &str| all || named(name) || default && !ON_REQUEST.contains(&name);
     let (_, port) = cluster::host_port(match session.entry.is_unix {
-        true => &session.settings.addr,
+        true => &session.settings().addr,
         false => &session.entry.local_addr,
     });
     let (host, parts) = (&*shared.host, &shared.operations);

@@ -15,7 +15,7 @@ mod shards;
 mod transaction;
 
 use kvd_core::command::data::search::session::settings_reply;
-use kvd_core::command::session::effect::ReplyMode;
+use kvd_core::command::session::effect::Caching;
 use kvd_core::command::session::server::art;
 use kvd_core::command::{Action, Effect, time_reply};
 use kvd_core::resp::Reply;
@@ -24,14 +24,56 @@ use self::replication::shown_status;
 use super::cluster;
 use super::host::{Admin, Host, internal};
 use super::info::memory_stats;
+use super::request::Request;
 use super::session::Session;
 use super::shared::Shared;
 use crate::node::JoinRequest;
 use crate::push::Message;
 use crate::scripting::pubsub_reply;
 
+/// Parses a session command.
+pub(super) fn parse_action(session: &Session, request: &Request) -> Action {
+    match session.subscriber_pong(request) {
+        Some(pong) => Action::Effect(Effect::Reply(pong)),
+        None => match session
+            .settings()
+            .renames
+            .action(request.spec, &request.args.slices())
+        {
+            Some(Action::Select(db)) if db == session.db() => {
+                Action::Effect(Effect::Reply(Reply::Ok))
+            }
+            action => action.expect("the caller passes only session commands"),
+        },
+    }
+}
+
+/// Performs a command whose row says that it prepares later requests. `None` for any other, and for
+/// EXEC.
+pub(super) fn prepare(session: &mut Session, action: &Action) -> Option<Reply> {
+    Some(match action {
+        Action::Effect(Effect::Multi) => transaction::multi(session),
+        Action::Effect(Effect::Discard) => transaction::discard(session),
+        Action::Effect(Effect::Unwatch) => {
+            session.unwatch();
+            Reply::Ok
+        }
+        Action::Effect(Effect::Caching(Caching::Next(wanted))) if !session.entry.is_sentinel => {
+            session.tracker.set_caching_flag(*wanted)
+        }
+        Action::Select(db) => {
+            session.select(*db);
+            Reply::Ok
+        }
+        _ => return None,
+    })
+}
+
 /// Performs a session command that needs nothing but its reply written.
 pub(super) async fn handle(session: &mut Session, shared: &Shared, action: Action) -> Reply {
+    if let Some(reply) = prepare(session, &action) {
+        return reply;
+    }
     let (host, settings, env) = (&*shared.host, &shared.settings, &shared.env);
     let (clients, logins, routing) = (&shared.clients, &shared.logins, &shared.routing);
     let (operations, redis) = (&shared.operations, || host.reported_redis(settings));
@@ -60,17 +102,13 @@ pub(super) async fn handle(session: &mut Session, shared: &Shared, action: Actio
             replication::wait_aof(session, host, replicas, timeout).await
         }
         Action::Acl(request) => acl::acl(session, host, logins, settings, env, request).await,
-        Action::Select(db) => {
-            session.select(db);
-            Reply::Ok
-        }
         Action::Compact => host.administer(Admin::Compact).await,
         Action::KillScript { function } => host.administer(Admin::KillScript { function }).await,
         Action::Status => host.administer(Admin::ClusterStatus).await,
         Action::Cursor(request) => Box::pin(shared.reader.cursors().handle(session, request))
             .await
             .unwrap_or_else(|error| error),
-        Action::SearchSettings(pairs) => settings_reply(pairs, session.protocol),
+        Action::SearchSettings(pairs) => settings_reply(pairs, session.protocol()),
         Action::MemoryStats => memory_stats(shared).await,
         Action::Modules => kvd_core::command::module_list(host.feature_level()),
         Action::Art => art(redis()),
@@ -86,8 +124,8 @@ pub(super) async fn handle(session: &mut Session, shared: &Shared, action: Actio
         Action::Shard(request) => host.administer(Admin::Shard(request)).await,
         Action::SetSlot(slot, form) => shards::set_slot(host, routing, slot, form).await,
         Action::ResetTime => host.administer(Admin::ResetTime).await,
-        // See `connection::dispatch`.
-        Action::Sync => internal(),
+        // See `prepare` and `connection::execute::local`.
+        Action::Select(_) | Action::Sync => internal(),
     }
 }
 
@@ -102,32 +140,21 @@ async fn handle_effect(session: &mut Session, shared: &Shared, effect: Effect) -
     let stats = &shared.stats;
     match effect {
         Effect::Reply(reply) => reply,
-        Effect::Refuse { cluster, .. } if session.settings.cluster_enabled => Reply::error(cluster),
+        Effect::Refuse { cluster, .. } if session.settings().cluster_enabled => {
+            Reply::error(cluster)
+        }
         Effect::Refuse { single, .. } => Reply::error(single),
-        Effect::Multi => transaction::multi(session),
-        Effect::Discard => transaction::discard(session),
         Effect::Watch { keys } => {
             transaction::watch(session, host, &shared.reader.views, env, keys).await
         }
         Effect::Publish(message) => publish(host, message),
         Effect::Topics(what) => pubsub_reply(what, host.audience()),
-        Effect::Unwatch => {
-            session.watched.clear();
-            Reply::Ok
-        }
         Effect::Quit => {
-            session.closing = true;
+            session.close();
             Reply::Ok
         }
         Effect::Auth(credentials) => {
             handshake::auth(session, logins, settings, "AUTH", &credentials).await
-        }
-        Effect::ReplyMode(mode) => {
-            // SKIP does not override OFF.
-            if session.reply_mode != ReplyMode::Off || mode == ReplyMode::On {
-                session.reply_mode = mode;
-            }
-            Reply::Ok
         }
         Effect::Client(client) => client::client(session, clients, logins, redis(), client),
         // As in a real Sentinel it succeeds, for clients that always ask. Nothing is tracked.
@@ -142,7 +169,7 @@ async fn handle_effect(session: &mut Session, shared: &Shared, effect: Effect) -
         Effect::SlowLog(what) => diagnostics::slow_log(stats, what),
         Effect::Latency(what) => diagnostics::latency(stats, what),
         Effect::Monitor => {
-            session.monitor.get_or_insert_with(|| stats.monitor());
+            session.start_monitor(|| stats.monitor());
             Reply::Ok
         }
         Effect::TransferLeader(to) => replication::transfer_leader(host, to).await,
@@ -180,14 +207,18 @@ async fn handle_effect(session: &mut Session, shared: &Shared, effect: Effect) -
         Effect::ReadOnly => replication::set_readonly(session, true),
         Effect::ReadWrite => replication::set_readonly(session, false),
         Effect::Asking => {
-            session.cluster_aware = true;
+            session.note_cluster_command();
             Reply::Ok
         }
         Effect::Wait { replicas, timeout } => {
             replication::wait(session, host, replicas, timeout).await
         }
-        // See `connection::dispatch`.
-        Effect::Exec
+        // See `prepare` and `connection::execute::local`.
+        Effect::Multi
+        | Effect::Discard
+        | Effect::Unwatch
+        | Effect::ReplyMode(_)
+        | Effect::Exec
         | Effect::Subscribe { .. }
         | Effect::Unsubscribe { .. }
         | Effect::Hello(_)

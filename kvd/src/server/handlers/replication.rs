@@ -27,7 +27,7 @@ pub(super) async fn wait(
     replicas: u64,
     timeout: Option<Duration>,
 ) -> Reply {
-    let index = session.last_write;
+    let index = session.last_write();
     let count = |patience| {
         host.administer(Admin::CountReplicas {
             index,
@@ -66,7 +66,7 @@ pub(super) async fn topology(
     env: &Env,
     what: Cluster,
 ) -> Reply {
-    session.cluster_aware = true;
+    session.note_cluster_command();
     // The topology needs a leader. INFO and MYID are for diagnosis, so they do not wait for
     // one.
     let status = match what {
@@ -79,7 +79,7 @@ pub(super) async fn topology(
         // A follower's map must have the moves that were acknowledged.
         drop(host.read(ReadLevel::Linearizable, 0).await);
         // Just after a start or an addition, it would have to guess a primary.
-        let deadline = Instant::now() + session.settings.election_timeout;
+        let deadline = Instant::now() + session.settings().election_timeout;
         let is_checking = || routing.shared().is_some_and(|table| table.is_checking());
         while (routing.has_unseen_shard() || is_checking()) && Instant::now() < deadline {
             sleep(SIGHTING_POLL).await;
@@ -88,7 +88,7 @@ pub(super) async fn topology(
     let has_leader = status.as_ref().is_ok_and(|it| it.leader.is_some());
     if matches!(what, Cluster::Info) && has_leader && routing.shared().is_some() {
         let _ = timeout(
-            4 * session.settings.election_timeout,
+            4 * session.settings().election_timeout,
             await_arrivals(host, routing),
         )
         .await;
@@ -127,7 +127,7 @@ async fn await_arrivals(host: &dyn Host, routing: &Routing) {
 /// as a primary, unless it is cut off.
 pub(super) fn shown_status(session: &Session, host: &dyn Host, cut_off: &CutOff) -> Status {
     let mut status = cluster::for_transport(host, host.status(), session.entry.is_tls);
-    if !session.settings.cluster_enabled && !cut_off.is_cut_off() {
+    if !session.settings().cluster_enabled && !cut_off.is_cut_off() {
         status.role = Role::Leader;
         status.members.clear();
     }
@@ -135,11 +135,7 @@ pub(super) fn shown_status(session: &Session, host: &dyn Host, cut_off: &CutOff)
 }
 
 pub(super) fn set_readonly(session: &mut Session, on: bool) -> Reply {
-    (session.cluster_aware, session.readonly) = (true, on);
-    session.entry.info().readonly = on;
-    if on {
-        session.entry.reliance.record(false);
-    }
+    session.set_readonly(on);
     Reply::Ok
 }
 

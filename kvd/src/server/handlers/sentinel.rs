@@ -23,7 +23,7 @@ pub(super) async fn sentinel(
             "ERR a cluster with shards has no single master; use a Redis Cluster client",
         );
     }
-    let name = &session.settings.sentinel_name;
+    let name = &session.settings().sentinel_name;
     if request.master.is_some_and(|given| given != name.as_bytes()) {
         return match request.subcommand {
             Subcommand::MasterAddr => Reply::NullArray,
@@ -48,14 +48,14 @@ pub(super) async fn sentinel(
 }
 
 pub(super) fn role(session: &Session) -> Reply {
-    let masters = vec![Reply::bulk(session.settings.sentinel_name.clone())];
+    let masters = vec![Reply::bulk(session.settings().sentinel_name.clone())];
     Reply::Array(vec![Reply::bulk("sentinel"), Reply::Array(masters)])
 }
 
 async fn fail_over(session: &Session, host: &dyn Host, logins: &Logins) -> Reply {
     // A Sentinel port without a password must not grant what the client port would refuse.
     if session.entry.is_sentinel
-        && session.settings.sentinel_password.is_none()
+        && session.settings().sentinel_password.is_none()
         && (!logins.default_may_run(&[b"sentinel", b"failover", b""])
             || logins.is_protected_from(&session.entry.addr))
     {

@@ -1,4 +1,4 @@
-//! MULTI, DISCARD and WATCH. EXEC is in `connection::transaction`.
+//! MULTI, DISCARD and WATCH. EXEC is in `connection::plan`.
 
 use bytes::Bytes;
 use kvd_core::keyspace::{self, Db, KEY_BYTES_MAX};
@@ -8,21 +8,20 @@ use crate::env::{self, Env};
 use crate::node::{ReadLevel, Reading};
 use crate::server::host::{Host, internal};
 use crate::server::reads::{ReadAttempts, Views, failed};
-use crate::server::session::{Session, Transaction, watched_bytes};
+use crate::server::session::{Session, watched_bytes};
 
 pub(super) fn multi(session: &mut Session) -> Reply {
-    if session.transaction.is_some() {
+    if session.transaction().is_some() {
         return Reply::error("ERR MULTI calls can not be nested");
     }
-    session.transaction = Some(Transaction::new(&session.watched, session.db));
+    session.begin_transaction();
     Reply::Ok
 }
 
 pub(super) fn discard(session: &mut Session) -> Reply {
-    if session.transaction.take().is_none() {
+    if session.take_transaction().is_none() {
         return Reply::error("ERR DISCARD without MULTI");
     }
-    session.watched.clear();
     Reply::Ok
 }
 
@@ -33,16 +32,16 @@ pub(super) async fn watch(
     env: &Env,
     mut keys: Vec<Bytes>,
 ) -> Reply {
-    if session.transaction.is_some() {
+    if session.transaction().is_some() {
         return Reply::error("ERR WATCH inside MULTI is not allowed");
     }
-    let (limits, db) = (host.limits(), session.db);
+    let (limits, db) = (host.limits(), session.db());
     // An over-long key can never exist, and a key that is already watched keeps its first
     // version.
     keys.retain(|key| {
-        key.len() <= KEY_BYTES_MAX && !session.watched.contains_key(&(db, key.clone()))
+        key.len() <= KEY_BYTES_MAX && !session.watched().contains_key(&(db, key.clone()))
     });
-    let bytes = watched_bytes(session.watched.keys().map(|(_, key)| key).chain(&keys));
+    let bytes = watched_bytes(session.watched().keys().map(|(_, key)| key).chain(&keys));
     if bytes > limits.group_bytes_max {
         let max = limits.group_bytes_max;
         return Reply::error(format!(
@@ -63,9 +62,7 @@ pub(super) async fn watch(
             // Remove expired keys first, or the transaction's own entry would change them.
             Some((back, Ok((_, met_due)))) if attempts.must_repeat(met_due) => keys = back,
             Some((keys, Ok((seen, _)))) => {
-                session
-                    .watched
-                    .extend(keys.into_iter().map(|key| (db, key)).zip(seen));
+                session.watch(keys.into_iter().map(|key| (db, key)).zip(seen));
                 return Reply::Ok;
             }
             Some((_, Err(failure))) => return host.read_failed(&failed(failure)),

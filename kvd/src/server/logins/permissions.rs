@@ -18,31 +18,47 @@ impl Logins {
         spec: &Spec,
         args: &[&[u8]],
     ) -> Result<(), Reply> {
+        self.check_in(context(session), session, spec, args)
+    }
+
+    fn check_in(
+        &self,
+        context: Context,
+        session: &Session,
+        spec: &Spec,
+        args: &[&[u8]],
+    ) -> Result<(), Reply> {
         if !session.is_authenticated() && !spec.has(Flags::NO_AUTH) {
             return Err(not_authenticated());
         }
-        let Some(user) = session.login.restricted() else {
+        let Some(user) = session.login().restricted() else {
             return Ok(());
         };
         if let Err(denial) = user.check(spec, args) {
             // For a key or a channel, only the client's line in ACL LOG names the command.
             session.entry.info().command = spec.name;
-            let denial = self.logged(session, denial, context(session));
-            return Err(denial.error(&session.login.name, self.host.redis()));
+            let denial = self.logged(session, denial, context);
+            return Err(denial.error(&session.login().name, self.host.redis()));
         }
-        match session.transaction {
-            Some(_) => Ok(()),
-            None => user.check_sort(spec, args),
+        match context {
+            Context::Transaction => Ok(()),
+            _ => user.check_sort(spec, args),
         }
     }
 
     /// Checks a request again if its user has changed since it was allowed. The caller has passed a
     /// read barrier or confirmed the users, and then refreshed the login.
     pub(crate) fn recheck(&self, session: &Session, request: &Request) -> Result<(), Reply> {
-        if request.grant == session.login.grant() {
+        if request.grant == session.login().grant() {
             return Ok(());
         }
-        self.check(session, request.spec, &request.args.slices())
+        // A later request may have opened a transaction by now.
+        self.check_in(
+            Context::TopLevel,
+            session,
+            request.spec,
+            &request.args.slices(),
+        )
     }
 
     /// The same for the dispatcher, which may serve a blocked client before its connection wakes.
@@ -71,8 +87,8 @@ impl Logins {
         session: &Session,
         request: &mut Request,
     ) -> Result<(), Reply> {
-        request.grant = session.login.grant();
-        let Some(user) = session.login.restricted() else {
+        request.grant = session.login().grant();
+        let Some(user) = session.login().restricted() else {
             return Ok(());
         };
         let args = request.args.slices();
@@ -92,7 +108,7 @@ impl Logins {
 }
 
 fn context(session: &Session) -> Context {
-    match session.transaction {
+    match session.transaction() {
         Some(_) => Context::Transaction,
         None => Context::TopLevel,
     }

@@ -30,7 +30,7 @@ use super::proposed::BatchError;
 use super::replies::{Collector, HeldReply, ReplyStore};
 use super::request::Request;
 use super::session::{Session, Watched};
-use super::writes::{Writer, encode};
+use super::writes::{Division, Writer, encode, one_step};
 use crate::env::{self, Env};
 use crate::metrics::Metrics;
 use crate::node::ReadLevel;
@@ -155,7 +155,7 @@ impl Reader {
         let is_import = |request: &Request| request.spec.inherits(Flags::LINEARIZABLE);
         let level = if local {
             ReadLevel::Local
-        } else if !session.readonly && requests.iter().any(is_import) {
+        } else if !session.is_readonly() && requests.iter().any(is_import) {
             ReadLevel::Linearizable
         } else {
             session.read_level()
@@ -187,7 +187,8 @@ impl Reader {
                 }
                 if has_several_keys(&requests) {
                     reading.become_long();
-                    let groups = [encode(requests.iter(), &Watched::new()).0];
+                    let groups =
+                        [encode(&one_step(&requests), &Watched::new(), Division::Forbidden).0];
                     _fetched = Box::pin(fetcher.for_client(&*self.env.workers, &groups)).await;
                 }
             }
@@ -196,15 +197,15 @@ impl Reader {
                 caller: session.script_caller(requests.iter()),
                 seed: self.env.random.next(),
                 together,
-                protocol: session.protocol,
+                protocol: session.protocol(),
                 may_block: !inline,
-                lists_misses: session.settings.notify_keyspace_events.has_misses(),
+                lists_misses: session.settings().notify_keyspace_events.has_misses(),
                 may_log: level == ReadLevel::Linearizable,
                 tracks_scripts: session.tracker.has_tracked_scripts(),
                 has_cached,
-                user: session.login.restricted().filter(|_| has_query).cloned(),
-                user_name: session.login.name.clone(),
-                approximates: session.settings.approximate_hnsw,
+                user: session.login().restricted().filter(|_| has_query).cloned(),
+                user_name: session.login().name.clone(),
+                approximates: session.settings().approximate_hnsw,
                 arrived,
             };
             let outcome = if let Some(Permit { running, slice }) = permit {
@@ -245,10 +246,12 @@ impl Reader {
                     let has_level = self.host.ensure(Condition::Level("eval_ro", CACHING_LEVEL));
                     if Box::pin(has_level).await.is_err() {
                         let replies =
-                            Box::pin(self.writer.propose(session, logged.iter(), &watched)).await;
+                            Box::pin(self.writer.propose_whole(session, logged, &watched)).await;
                         let held = |(request, reply): (&Request, Reply)| match mode {
                             Mode::Transaction => reply.into(),
-                            Mode::Pipeline { .. } => request.shaped(reply, session.protocol).into(),
+                            Mode::Pipeline { .. } => {
+                                request.shaped(reply, session.protocol()).into()
+                            }
                         };
                         let replies = replies.map(|all| logged.iter().zip(all).map(held).collect());
                         return (requests, replies);

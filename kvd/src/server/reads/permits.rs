@@ -148,6 +148,7 @@ mod tests {
                 db: Db::FIRST,
                 level: 0,
                 grant: None,
+                is_tracked: false,
             }
         };
         let permit = |lines: &str, holds_memory| {

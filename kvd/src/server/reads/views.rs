@@ -30,6 +30,8 @@ pub(crate) struct ReadAttempts {
     /// Replicated time must advance before the next view.
     #[new(default)]
     needs_tick: bool,
+    #[new(value = "true")]
+    is_first: bool,
     /// It has waited for memory of the pool.
     #[new(default)]
     pub(super) holds_memory: bool,
@@ -67,31 +69,62 @@ impl Views {
         requests: &[Request],
         needs_permit: bool,
     ) -> Result<(Reading, Option<Permit>), BatchError> {
-        let (level, after) = (attempts.level, session.last_write);
+        let (level, after) = (attempts.level, session.last_write());
         if std::mem::take(&mut attempts.needs_tick) {
             attempts.ticks += 1;
             Box::pin(self.host.ensure(Condition::TimeAdvanced)).await?;
         }
-        let reading = self.host.read(level, after).await?;
+        // A repeated attempt needs a newer view, and must notice the loss of the quorum.
+        let may_share = std::mem::take(&mut attempts.is_first) && level == ReadLevel::Linearizable;
+        let reading = match session.barrier_ms().filter(|_| may_share) {
+            Some(now_ms) => Box::pin(self.after_barrier(now_ms, level, after)).await?,
+            None => self.host.read(level, after).await?,
+        };
+        if level == ReadLevel::Linearizable {
+            session.record_barrier(reading.now_ms());
+        }
         let (reading, permit) = if needs_permit {
             let permit = self.permit_for(requests, attempts.holds_memory).map(Some);
             Box::pin(self.admit_read(reading, (level, after), permit)).await?
         } else {
             (reading, None)
         };
+        self.check_slots(&reading, requests.iter())?;
+        session.refresh_login();
+        Ok((reading, permit))
+    }
+
+    /// Fails unless this shard serves all `requests` in this view.
+    #[inline]
+    pub(crate) fn check_slots<'r>(
+        &self,
+        reading: &Reading,
+        mut requests: impl Iterator<Item = &'r Request>,
+    ) -> Result<(), BatchError> {
         if self.routing.any() {
             let ownership = reading.ownership();
             if let Some(own) =
                 ownership.map_err(|failure| self.host.read_failed(&failed(failure)))?
-                && !requests
-                    .iter()
-                    .all(|request| request.slot_use().is_ok_and(|it| own.serves(it)))
+                && !requests.all(|request| request.slot_use().is_ok_and(|slot| own.serves(slot)))
             {
                 return Err(BatchError::Misplaced);
             }
         }
-        session.refresh_login();
-        Ok((reading, permit))
+        Ok(())
+    }
+
+    /// A view for a request that has passed its barrier at `now_ms`. The node's state only advances,
+    /// so a local view is fresh enough.
+    async fn after_barrier(
+        &self,
+        now_ms: u64,
+        level: ReadLevel,
+        after: u64,
+    ) -> Result<Reading, Reply> {
+        match self.host.read(ReadLevel::Local, after).await {
+            Ok(reading) => Ok(reading.not_before(now_ms)),
+            Err(_) => self.host.read(level, after).await,
+        }
     }
 
     /// Waits for `permit`, and returns it with a view that is at least as fresh as `reading`, which
@@ -109,12 +142,8 @@ impl Views {
         let now_ms = reading.now_ms();
         drop(reading);
         let permit = permit.await;
-        // The barrier has been passed, and the node's state only advances. Another barrier would keep
-        // the permit idle for a round trip.
-        let reading = match self.host.read(ReadLevel::Local, after).await {
-            Ok(reading) => reading.not_before(now_ms),
-            Err(_) => self.host.read(level, after).await?,
-        };
+        // Another barrier would keep the permit idle for a round trip.
+        let reading = self.after_barrier(now_ms, level, after).await?;
         Ok((reading, permit))
     }
 

@@ -9,11 +9,10 @@ mod transaction;
 
 use std::sync::Arc;
 
+use bytes::Bytes;
 use derive_new::new;
 use kvd_core::command::Spec;
-use kvd_core::command::session::effect::ReplyMode;
 use kvd_core::keyspace::Db;
-use kvd_core::level::FIRST_LEVEL;
 use kvd_core::resp::{Protocol, Reply};
 
 pub(super) use self::pushes::Delivery;
@@ -23,30 +22,33 @@ pub(super) use self::tracking::Tracker;
 pub(super) use self::transaction::{Transaction, Watched, watched_bytes};
 use super::clients::ClientEntry;
 use super::download::OpenBackup;
+use super::settings::LiveSettings;
 use super::stats::Monitor;
 use crate::access::Login;
 use crate::config::Values;
 
-/// A client's state without its socket.
+/// A client's state without its socket. The open fields are parts that guard their own state.
 #[derive(new)]
 pub(crate) struct Session {
     /// A copy of the settings, refreshed whenever input arrives.
-    pub(crate) settings: Arc<Values>,
+    settings: Arc<Values>,
+    #[new(default)]
+    settings_version: Option<u64>,
     pub(crate) entry: Arc<ClientEntry>,
     #[new(value = "Protocol::Resp2")]
-    pub(crate) protocol: Protocol,
+    protocol: Protocol,
     /// A copy of the entry's login.
-    pub(crate) login: Login,
+    login: Login,
     /// The client has used a Redis Cluster command, so it understands MOVED.
     #[new(default)]
-    pub(crate) cluster_aware: bool,
+    cluster_aware: bool,
     #[new(default)]
-    pub(crate) readonly: bool,
+    readonly: bool,
     /// The client understands REDIRECT.
     #[new(default)]
-    pub(crate) redirectable: bool,
+    redirectable: bool,
     #[new(default)]
-    pub(crate) monitor: Option<Monitor>,
+    monitor: Option<Monitor>,
     #[new(default)]
     pub(crate) backup: Option<OpenBackup>,
     #[new(default)]
@@ -55,28 +57,136 @@ pub(crate) struct Session {
     pub(crate) tracker: Tracker,
     /// The log index of this connection's last write.
     #[new(default)]
-    pub(crate) last_write: u64,
-    /// Its replies did not fit in memory, so the next write counts as heavy.
+    last_write: u64,
+    /// The time of the read barrier that the current batch has passed since its last write.
     #[new(default)]
-    pub(crate) has_spooled_write: bool,
+    barrier_ms: Option<u64>,
     #[new(default)]
-    pub(crate) transaction: Option<Transaction>,
-    #[new(value = "ReplyMode::On")]
-    pub(crate) reply_mode: ReplyMode,
+    transaction: Option<Transaction>,
     #[new(default)]
-    pub(crate) watched: Watched,
+    watched: Watched,
     /// The selected database.
     #[new(value = "Db::FIRST")]
-    pub(crate) db: Db,
-    /// A feature level that the cluster is known to have.
-    #[new(value = "FIRST_LEVEL")]
-    pub(crate) level: u16,
+    db: Db,
     /// No further request is executed, and the connection closes after the pending replies.
     #[new(default)]
-    pub(crate) closing: bool,
+    closing: bool,
 }
 
 impl Session {
+    pub(crate) fn settings(&self) -> &Arc<Values> {
+        &self.settings
+    }
+
+    pub(crate) fn protocol(&self) -> Protocol {
+        self.protocol
+    }
+
+    pub(crate) fn login(&self) -> &Login {
+        &self.login
+    }
+
+    pub(crate) fn is_cluster_aware(&self) -> bool {
+        self.cluster_aware
+    }
+
+    pub(crate) fn is_readonly(&self) -> bool {
+        self.readonly
+    }
+
+    pub(crate) fn is_redirectable(&self) -> bool {
+        self.redirectable
+    }
+
+    pub(crate) fn last_write(&self) -> u64 {
+        self.last_write
+    }
+
+    pub(crate) fn transaction(&self) -> Option<&Transaction> {
+        self.transaction.as_ref()
+    }
+
+    pub(crate) fn watched(&self) -> &Watched {
+        &self.watched
+    }
+
+    pub(crate) fn db(&self) -> Db {
+        self.db
+    }
+
+    pub(crate) fn is_closing(&self) -> bool {
+        self.closing
+    }
+
+    pub(crate) fn is_monitor(&self) -> bool {
+        self.monitor.is_some()
+    }
+
+    /// What an idle connection waits on besides its socket.
+    pub(crate) fn event_sources(&mut self) -> (&ClientEntry, Option<&mut Monitor>) {
+        (&self.entry, self.monitor.as_mut())
+    }
+
+    pub(crate) fn start_monitor(&mut self, subscribe: impl FnOnce() -> Monitor) {
+        self.monitor.get_or_insert_with(subscribe);
+    }
+
+    pub(crate) fn close(&mut self) {
+        self.closing = true;
+    }
+
+    pub(crate) fn refresh_settings(&mut self, live: &LiveSettings) {
+        let version = Some(live.version());
+        if self.settings_version != version {
+            self.settings = live.get();
+            self.settings_version = version;
+        }
+    }
+
+    pub(crate) fn log_in(&mut self, login: Login) {
+        self.login = login;
+    }
+
+    pub(crate) fn set_protocol(&mut self, protocol: Protocol) {
+        self.protocol = protocol;
+        self.entry.info().protocol = protocol.version();
+    }
+
+    pub(crate) fn note_cluster_command(&mut self) {
+        self.cluster_aware = true;
+    }
+
+    pub(crate) fn allow_redirects(&mut self) {
+        self.redirectable = true;
+    }
+
+    /// READONLY and READWRITE.
+    pub(crate) fn set_readonly(&mut self, on: bool) {
+        self.cluster_aware = true;
+        self.readonly = on;
+        self.entry.info().readonly = on;
+        if on {
+            self.entry.reliance.record(false);
+        }
+    }
+
+    /// RESET, after [`Self::stop_listening`].
+    pub(crate) fn reset(&mut self, login: Login) {
+        self.backup = None;
+        self.end_transaction();
+        self.set_readonly(false);
+        self.cluster_aware = false;
+        self.redirectable = false;
+        self.tracker.untrack();
+        self.select(Db::FIRST);
+        self.set_protocol(Protocol::Resp2);
+        self.login = login;
+        let mut info = self.entry.info();
+        info.name = String::new();
+        info.no_evict = false;
+        info.no_touch = false;
+    }
+
     /// The password of the node's own `default` user on this client's port.
     pub(crate) fn port_password<'a>(&self, settings: &'a Values) -> Option<&'a str> {
         match self.entry.is_sentinel {
@@ -96,11 +206,47 @@ impl Session {
     /// Makes later local reads and WAIT cover this entry, if there is one.
     pub(crate) fn record_write(&mut self, index: Option<u64>) {
         self.last_write = self.last_write.max(index.unwrap_or(0));
+        self.forget_barrier();
+    }
+
+    /// All requests of a batch arrive before it executes, so one barrier serves all its reads.
+    pub(crate) fn barrier_ms(&self) -> Option<u64> {
+        self.barrier_ms
+    }
+
+    pub(crate) fn record_barrier(&mut self, now_ms: u64) {
+        self.barrier_ms = Some(now_ms);
+    }
+
+    pub(crate) fn forget_barrier(&mut self) {
+        self.barrier_ms = None;
     }
 
     pub(crate) fn select(&mut self, db: Db) {
         self.db = db;
         self.entry.info().db = db;
+    }
+
+    pub(crate) fn watch(&mut self, tokens: impl Iterator<Item = ((Db, Bytes), u64)>) {
+        self.watched.extend(tokens);
+    }
+
+    pub(crate) fn unwatch(&mut self) {
+        self.watched.clear();
+    }
+
+    pub(crate) fn begin_transaction(&mut self) {
+        self.transaction = Some(Transaction::new(&self.watched, self.db));
+    }
+
+    pub(crate) fn transaction_mut(&mut self) -> Option<&mut Transaction> {
+        self.transaction.as_mut()
+    }
+
+    /// Ends the open transaction, and returns it with the watched keys.
+    pub(crate) fn take_transaction(&mut self) -> Option<(Transaction, Watched)> {
+        let transaction = self.transaction.take()?;
+        Some((transaction, std::mem::take(&mut self.watched)))
     }
 
     pub(crate) fn end_transaction(&mut self) {

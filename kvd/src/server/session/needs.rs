@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;
 
-use kvd_core::command::{self, Flags, Role, Spec};
+use kvd_core::command::{Flags, Role, Spec};
 
 use super::{Session, Transaction};
 use crate::access::Caller;
@@ -34,11 +34,7 @@ impl Session {
     ) -> Option<Arc<Caller>> {
         self.login.restricted()?;
         requests
-            .any(|request| {
-                command::unwrapped(request.spec, &request.args.slices())
-                    .0
-                    .has(Flags::INTERPRETED)
-            })
+            .any(Request::runs_script)
             .then(|| Arc::new(self.caller()))
     }
 

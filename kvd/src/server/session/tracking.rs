@@ -249,7 +249,7 @@ impl Tracker {
     }
 
     /// CLIENT CACHING.
-    fn set_caching_flag(&mut self, wanted: Option<bool>) -> Reply {
+    pub(crate) fn set_caching_flag(&mut self, wanted: Option<bool>) -> Reply {
         let Some(tracking) = &mut self.state else {
             return Reply::error(
                 "ERR CLIENT CACHING can be called only when the client is in tracking mode with \
@@ -279,28 +279,32 @@ impl Tracker {
         }
     }
 
-    /// Registers the keys of a read that is about to execute, if they are tracked.
-    pub(crate) fn track_read(&self, request: &Request) {
-        if request.spec.is_read() {
-            self.track_keys(request);
-        }
+    /// Whether the keys of the current command are tracked.
+    #[inline]
+    pub(crate) fn tracks_reads(&self) -> bool {
+        self.state
+            .as_ref()
+            .is_some_and(|state| state.tracks_reads())
     }
 
     fn track_keys(&self, request: &Request) {
-        if self.state.as_ref().is_some_and(|it| it.tracks_reads()) {
-            let args = request.args.slices();
-            let table = &self.host.audience().tracking;
-            table.note(self.entry.id, request.spec.keys_of(&args));
-        }
+        let args = request.args.slices();
+        let table = &self.host.audience().tracking;
+        table.note(self.entry.id, request.spec.keys_of(&args));
     }
 
-    /// As [`Self::track_read`], but the keys of a script wait for [`Self::settle_scripts`].
-    pub(crate) fn track_batched(&mut self, request: &Request) {
-        match &mut self.state {
-            Some(tracking) if is_script(request) && tracking.tracks_reads() => {
-                tracking.scripts.get_or_insert_default().add(request);
+    /// Registers the keys of the tracked reads that are about to execute. Those of a script wait for
+    /// [`Self::settle_scripts`].
+    #[inline]
+    pub(crate) fn track_all<'r>(&mut self, requests: impl Iterator<Item = &'r Request>) {
+        for request in requests.filter(|request| request.is_tracked) {
+            match &mut self.state {
+                Some(tracking) if is_script(request) => {
+                    tracking.scripts.get_or_insert_default().add(request)
+                }
+                Some(_) if request.spec.is_read() => self.track_keys(request),
+                _ => {}
             }
-            _ => self.track_read(request),
         }
     }
 
@@ -308,9 +312,13 @@ impl Tracker {
         (self.state.as_ref()).is_some_and(|tracking| tracking.scripts.is_some())
     }
 
-    pub(crate) fn probe_scripts<'t>(&self, table: &'t Tracking) -> Probe<'t> {
-        let author = self.state.as_ref().and_then(|tracking| tracking.author);
-        Probe::of_scripts(table, self.entry.id, author)
+    /// `None` if no tracked script is about to execute.
+    pub(crate) fn probe_scripts<'t>(&self, table: &'t Tracking) -> Option<Probe<'t>> {
+        let tracking = self
+            .state
+            .as_ref()
+            .filter(|state| state.scripts.is_some())?;
+        Some(Probe::of_scripts(table, self.entry.id, tracking.author))
     }
 
     pub(crate) fn note_script_reads(&mut self, reads: &ScriptReads) {
@@ -320,7 +328,8 @@ impl Tracker {
     }
 
     /// Tracks the keys that the batch's scripts have read.
-    pub(crate) fn settle_scripts(&mut self, probe: Probe<'_>) {
+    pub(crate) fn settle_scripts(&mut self, probe: Option<Probe<'_>>) {
+        let Some(probe) = probe else { return };
         let scripts = self.state.as_mut().and_then(|it| it.scripts.take());
         let BatchedScripts {
             declared,
@@ -335,38 +344,37 @@ impl Tracker {
         probe.adopt(reads.keys);
     }
 
-    /// Starts tracking the keys of a transaction that is about to execute.
+    /// Starts tracking the keys of a transaction that changes the tracking; `None` for any other.
     ///
     /// Keys must be registered before they are read, but a queued CLIENT TRACKING or CACHING takes
-    /// effect only after the transaction has succeeded. A [`Probe`] covers the gap in that case.
-    pub(crate) fn track_transaction<'t>(
+    /// effect only after the transaction has succeeded. A [`Probe`] covers the gap.
+    pub(crate) fn probe_transaction<'t, 'r>(
         &mut self,
         table: &'t Tracking,
-        requests: &[Request],
+        requests: impl Iterator<Item = &'r Request> + Clone,
     ) -> Option<Probe<'t>> {
-        let mut specs = requests.iter().map(|request| request.spec);
-        if !specs.any(|spec| spec.has(Flags::TRACKING_CONTROL)) {
-            requests
-                .iter()
-                .for_each(|request| self.track_batched(request));
+        if !requests
+            .clone()
+            .any(|request| request.spec.has(Flags::TRACKING_CONTROL))
+        {
             return None;
         }
         if let Some(tracking) = self.state.as_mut().filter(|it| !it.broadcast) {
-            for script in requests.iter().filter(|request| is_script(request)) {
+            for script in requests.clone().filter(|request| is_script(request)) {
                 tracking.scripts.get_or_insert_default().add(script);
             }
         }
-        let keys = requests.iter().flat_map(|Request { spec, args, .. }| {
+        let keys = requests.flat_map(|Request { spec, args, .. }| {
             let positions = spec.all_key_positions(&args.slices());
             positions.map(|position| Bytes::copy_from_slice(&args[position]))
         });
         Some(Probe::of_keys(table, self.entry.id, keys.collect()))
     }
 
-    /// Registers the keys of a request that has run under the probe of [`Self::track_transaction`]. A
+    /// Registers the keys of a request that has run under the probe of [`Self::probe_transaction`]. A
     /// script counts as a read of its declared keys, since tracking may have been off while it ran.
     pub(crate) fn track_probed(&self, request: &Request) {
-        if request.spec.is_read() || is_script(request) {
+        if self.tracks_reads() && (request.spec.is_read() || is_script(request)) {
             self.track_keys(request);
         }
     }

@@ -7,9 +7,7 @@ use std::time::Duration;
 
 use derive_new::new;
 use kvd_core::command::{self, Flags};
-use kvd_core::resp::Reply;
 use tokio::sync::broadcast;
-use tokio::time::Instant;
 
 use self::slow_log::{SlowLog, Spikes};
 use super::host::Host;
@@ -30,29 +28,46 @@ pub(crate) struct Stats {
 }
 
 impl Stats {
-    /// Records requests that executed together, each with an equal share of the time.
-    pub(crate) fn count(
+    /// Records requests that each took `took`, with whether they have failed.
+    pub(crate) fn count<'r>(
         &self,
         session: &Session,
-        requests: &[Request],
-        failed: impl Fn(usize) -> bool,
-        started: Instant,
+        requests: impl Iterator<Item = (&'r Request, bool)> + Clone,
+        took: Duration,
     ) {
-        let each = started.elapsed() / requests.len().max(1) as u32;
-        let mut counted = 0;
-        for same in requests.chunk_by(|a, b| std::ptr::eq(a.spec, b.spec)) {
-            let end = counted + same.len();
-            let failures = (counted..end).filter(|n| failed(*n)).count();
-            let metrics = &self.metrics;
-            metrics.ran(same[0].spec, same.len(), failures, each);
-            counted = end;
+        let mut rest = requests.clone().peekable();
+        while let Some((first, has_failed)) = rest.next() {
+            let mut calls = 1;
+            let mut failures = usize::from(has_failed);
+            while let Some((_, has_failed)) =
+                rest.next_if(|(next, _)| std::ptr::eq(next.spec, first.spec))
+            {
+                calls += 1;
+                failures += usize::from(has_failed);
+            }
+            self.metrics.ran(first.spec, calls, failures, took);
         }
-        self.record_slow(session, requests, each);
+        self.record_slow(session, requests.map(|(request, _)| request), took);
+    }
+
+    pub(crate) fn count_one(
+        &self,
+        session: &Session,
+        request: &Request,
+        has_failed: bool,
+        took: Duration,
+    ) {
+        self.count(session, std::iter::once((request, has_failed)), took);
     }
 
     /// Adds requests to the slow log and the latency history if `took` reaches their thresholds.
-    pub(crate) fn record_slow(&self, session: &Session, requests: &[Request], took: Duration) {
-        let settings = &session.settings;
+    fn record_slow<'r>(
+        &self,
+        session: &Session,
+        requests: impl Iterator<Item = &'r Request>,
+        took: Duration,
+    ) {
+        let settings = session.settings();
         let slow = settings
             .slowlog_log_slower_than
             .is_some_and(|limit| took >= limit);
@@ -106,11 +121,6 @@ impl Stats {
             host: self.host.clone(),
         }
     }
-}
-
-/// Tells by its index whether a request has failed.
-pub(super) fn failures(replies: &[Reply]) -> impl Fn(usize) -> bool {
-    |n| replies.get(n).is_some_and(Reply::is_error)
 }
 
 /// A MONITOR client's subscription.

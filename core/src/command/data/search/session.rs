@@ -6,7 +6,7 @@ use crate::command::session::effect::{Effect, ok};
 use crate::command::table::columns::Family;
 use crate::command::table::container;
 use crate::command::table::flag_sets::NOSCRIPT;
-use crate::command::{Action, Spec};
+use crate::command::{Action, Flags, Spec};
 use crate::resp::number::parse_int;
 use crate::resp::{Protocol, Reply, glob, refusal};
 use crate::search::DEFAULT_TIME;
@@ -14,11 +14,9 @@ use crate::search::cursor::{IDLE_MS_MAX, Paging};
 use crate::search::request::RESULTS_MAX;
 
 pub(crate) const ROWS: &[Spec] = &Family::Search.rows([
-    container::row("ft.cursor", CURSOR).about(
-        "1.1.0",
-        "",
-        "Commands about the cursors of aggregations",
-    ),
+    container::row("ft.cursor", CURSOR)
+        .flags(Flags::ENDS_BATCH)
+        .about("1.1.0", "", "Commands about the cursors of aggregations"),
     container::row("ft.config", CONFIG).about("1.0.0", "", "Commands about the settings of search"),
 ]);
 

@@ -42,6 +42,7 @@ pub(super) const ROWS: &[Spec] = &Family::Scripting.rows([
     kill("function|kill", |_| {
         Some(Ok(Action::KillScript { function: true }))
     })
+    .flags(Flags::ENDS_BATCH)
     .about(
         "7.0.0",
         "",

@@ -96,6 +96,7 @@ const SCRIPT: &[Spec] = &Family::Scripting.rows([
     kill("script|kill", |_| {
         Some(Ok(Action::KillScript { function: false }))
     })
+    .flags(Flags::ENDS_BATCH)
     .about(
         "2.6.0",
         "",

@@ -1,13 +1,13 @@
-//! Executes one command batch of an entry: its WATCH preconditions, then each command.
+//! Executes one command batch of an entry: its WATCH preconditions, then each step.
 
 #[cfg(test)]
 mod tests;
 
 use kvd_core::command::data::search;
 use kvd_core::command::replicated::eval::is_interpreted;
-use kvd_core::command::{self, Call, Flags, REPLY_BYTES_MAX, Spec, slots};
+use kvd_core::command::{self, BoundedRead, Call, Flags, REPLY_BYTES_MAX, Spec, slots};
 use kvd_core::keyspace::{Failure, Step, Txn};
-use kvd_core::level::DOCUMENTS_LEVEL;
+use kvd_core::level::{DOCUMENTS_LEVEL, STEPS_LEVEL};
 use kvd_core::resp::{Reply, refusal};
 use kvd_core::search::StepScope;
 use kvd_core::shards::{self, wire::Wire as _};
@@ -19,6 +19,7 @@ use super::outcome::BatchOutcome;
 use crate::raft::apply::scripts::prepared::{SCRIPT_EFFECTS, apply_effects};
 use crate::raft::codec::Malformed;
 use crate::raft::entry::{Commands, Group, Rule};
+use crate::raft::steps::StepMark;
 
 /// The most bytes of an unknown command's name in an error.
 const NAME_BYTES_SHOWN: usize = 64;
@@ -95,6 +96,38 @@ impl RunningBatch<'_> {
         self.replies.push_mut(reply).is_error()
     }
 
+    /// The mark and the length of the step that the next command begins, in a batch with marks.
+    #[inline]
+    fn next_step(&self, group: &Group) -> Option<(StepMark, usize)> {
+        let steps = group.steps.as_ref()?;
+        let position = self.replies.len();
+        let mark = steps.at(position);
+        (mark != StepMark::Continues).then(|| (mark, steps.step_len(position)))
+    }
+
+    /// Executes the next `count` commands, which only read. Returns `false`, and keeps none of their
+    /// replies or events, if they are too much work.
+    fn run_bounded_read(
+        &mut self,
+        count: usize,
+        txn: &mut Txn<'_>,
+        execute: Interceptor<'_>,
+    ) -> Result<bool, GroupError> {
+        let savepoint = txn.savepoint();
+        let first = self.replies.len();
+        let mut read = BoundedRead::default();
+        let mut args = Vec::new();
+        while self.replies.len() < first + count && self.commands.next_into(&mut args)? {
+            let Some(reply) = read.run(&self.call(&args), txn, &mut *execute)? else {
+                txn.rollback(savepoint);
+                self.replies.truncate(first);
+                return Ok(false);
+            };
+            self.replies.push(reply);
+        }
+        Ok(true)
+    }
+
     /// Executes the next commands on one open collection, as long as each is one edit of `key`.
     /// Returns `false`, with nothing executed, if they have to be executed separately.
     fn run_on(&mut self, group: &Group, key: &[u8], txn: &mut Txn<'_>) -> Result<bool, GroupError> {
@@ -102,7 +135,11 @@ impl RunningBatch<'_> {
         let mut args = Vec::new();
         let is_whole = txn.run_on(key, |txn| -> Result<Step, GroupError> {
             let mut rest = self.commands.clone();
-            if may_end(group, txn) || rest.next_key() != Some(key) || !rest.next_into(&mut args)? {
+            if may_end(group, txn)
+                || self.next_step(group).is_some()
+                || rest.next_key() != Some(key)
+                || !rest.next_into(&mut args)?
+            {
                 return Ok(Step::End);
             }
             let Some(spec) = one_edit_row(&args) else {
@@ -139,7 +176,9 @@ pub(crate) fn run_group(
     mut interceptor: Option<Interceptor<'_>>,
 ) -> Result<BatchOutcome, GroupError> {
     // An older member stops here too.
-    if group.is_divisible() && txn.level() < DOCUMENTS_LEVEL {
+    if group.is_divisible() && txn.level() < DOCUMENTS_LEVEL
+        || group.steps.is_some() && txn.level() < STEPS_LEVEL
+    {
         return Err(Malformed("command batch: unknown flag").into());
     }
     txn.select(group.db);
@@ -168,14 +207,33 @@ pub(crate) fn run_group(
     // After one run has failed there is no other, so no command is executed more than twice.
     let mut allows_runs = interceptor.is_none() && !group.is_internal();
     let mut args = Vec::new();
-    while progress.commands.next_into(&mut args)? {
-        if defers_rest(group, &args, txn)? {
+    while !progress.commands.is_at_end() {
+        if defers_rest(group, progress.replies.len(), &progress.commands, txn)? {
             txn.record_removals()?;
             return Ok(match progress.replies[..] {
                 [] => BatchOutcome::Deferred,
                 _ => BatchOutcome::ExecutedInPart(progress.replies),
             });
         }
+        match progress.next_step(group) {
+            Some((StepMark::BeginsBoundedRead, count)) => {
+                let has_fitted = match &mut interceptor {
+                    Some(execute) => progress.run_bounded_read(count, txn, execute)?,
+                    None => progress.run_bounded_read(count, txn, &mut run_command)?,
+                };
+                if has_fitted {
+                    continue;
+                }
+                txn.record_removals()?;
+                return Ok(BatchOutcome::CutAtRead(progress.replies));
+            }
+            Some(_) => {
+                progress.room = REPLY_BYTES_MAX;
+                txn.begin_step();
+            }
+            None => {}
+        }
+        progress.commands.next_into(&mut args)?;
         let reply = match &mut interceptor {
             _ if group.is_internal() => run_internal(&args, txn, asked)?,
             Some(execute) => execute(&progress.call(&args), txn)?,

@@ -13,7 +13,8 @@ use kvd_core::keyspace::{Db, Txn};
 use kvd_core::level::WORK_LEVEL;
 
 use super::batch::GroupError;
-use crate::raft::entry::Group;
+use crate::raft::entry::{Commands, Group};
+use crate::raft::steps::StepMark;
 
 /// The work that the rows of a batch's commands expect.
 pub(crate) fn estimated_work(group: &Group, has_indexes: bool) -> u64 {
@@ -29,8 +30,44 @@ pub(super) fn defers_whole(group: &Group, txn: &Txn<'_>) -> Result<bool, GroupEr
     if txn.room().any > 0 || group.is_internal() || group.is_divisible() {
         return Ok(false);
     }
-    let (mut commands, mut args, mut db) = (group.commands(), Vec::new(), group.db);
-    while commands.next_into(&mut args)? {
+    any_must_wait(group.commands(), group.len(), txn)
+}
+
+/// Whether `group` ends before its command at `position`, with which `rest` begins.
+#[inline]
+pub(super) fn defers_rest(
+    group: &Group,
+    position: usize,
+    rest: &Commands<'_>,
+    txn: &Txn<'_>,
+) -> Result<bool, GroupError> {
+    if !may_end(group, txn) {
+        return Ok(false);
+    }
+    let Some(steps) = &group.steps else {
+        return any_must_wait(rest.clone(), 1, txn);
+    };
+    match steps.at(position) {
+        StepMark::Continues => Ok(false),
+        StepMark::BeginsBoundedRead => Ok(!has_light_room(txn)),
+        StepMark::Begins | StepMark::BeginsReturningMessages => {
+            any_must_wait(rest.clone(), steps.step_len(position), txn)
+        }
+    }
+}
+
+/// Looks at the next `count` commands.
+fn any_must_wait(
+    mut commands: Commands<'_>,
+    count: usize,
+    txn: &Txn<'_>,
+) -> Result<bool, GroupError> {
+    let mut args = Vec::new();
+    let mut db = txn.db();
+    for _ in 0..count {
+        if !commands.next_into(&mut args)? {
+            break;
+        }
         let Ok(spec) = command::lookup(&args) else {
             continue;
         };
@@ -40,19 +77,6 @@ pub(super) fn defers_whole(group: &Group, txn: &Txn<'_>) -> Result<bool, GroupEr
         db = command::selected(spec, &args).unwrap_or(db);
     }
     Ok(false)
-}
-
-/// Whether `group` ends before the command `args`.
-#[inline]
-pub(super) fn defers_rest(
-    group: &Group,
-    args: &[&[u8]],
-    txn: &Txn<'_>,
-) -> Result<bool, GroupError> {
-    if !may_end(group, txn) {
-        return Ok(false);
-    }
-    command::lookup(args).map_or(Ok(false), |spec| must_wait(spec, args, group.db, txn))
 }
 
 /// Whether [`defers_rest`] has to look at each further command.
@@ -65,8 +89,11 @@ fn must_wait(spec: &Spec, args: &[&[u8]], db: Db, txn: &Txn<'_>) -> Result<bool,
     if txn.level() < WORK_LEVEL {
         return Ok(may_index(spec, args, db, &txn.view())?);
     }
-    let has_room = txn.is_past_room() && txn.room().light > 0;
-    Ok(!has_room || !command::is_light(spec, args, db, &txn.view())?)
+    Ok(!has_light_room(txn) || !command::is_light(spec, args, db, &txn.view())?)
+}
+
+fn has_light_room(txn: &Txn<'_>) -> bool {
+    txn.is_past_room() && txn.room().light > 0
 }
 
 #[cfg(test)]

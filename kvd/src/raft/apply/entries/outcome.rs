@@ -31,6 +31,9 @@ pub(crate) enum BatchOutcome {
     Executed(Vec<Reply>),
     /// The replies of the first commands of a divisible batch. Its connection proposes the others.
     ExecutedInPart(Vec<Reply>),
+    /// The replies before a read that is too much work, of which there may be none. The connection
+    /// executes that read outside the log.
+    CutAtRead(Vec<Reply>),
     /// Nothing was executed, and the leader proposes the batch again; see `deferral`.
     Deferred,
     /// Nothing was executed, because a watched key has changed.
@@ -61,17 +64,25 @@ impl BatchOutcome {
     pub(crate) fn encode(self) -> Vec<Reply> {
         match self {
             Self::Executed(replies) | Self::ExecutedInPart(replies) => replies,
+            Self::CutAtRead(mut replies) => {
+                replies.push(Reply::Push(vec![Reply::Null]));
+                replies
+            }
             Self::Deferred => Vec::new(),
             Self::Aborted => vec![Reply::NullArray],
             Self::Misplaced => vec![misplaced()],
         }
     }
 
-    pub(crate) fn decode(replies: Vec<Reply>, batch: BatchShape) -> Self {
+    pub(crate) fn decode(mut replies: Vec<Reply>, batch: BatchShape) -> Self {
         match &replies[..] {
             [] if batch.commands > 0 => Self::Deferred,
             [first, ..] if is_misplaced(first) => Self::Misplaced,
             [Reply::NullArray] if batch.has_watches => Self::Aborted,
+            [.., Reply::Push(last)] if last[..] == [Reply::Null] => {
+                replies.pop();
+                Self::CutAtRead(replies)
+            }
             some if batch.is_divisible && some.len() < batch.commands => {
                 Self::ExecutedInPart(replies)
             }
@@ -82,7 +93,9 @@ impl BatchOutcome {
     /// The replies of the commands that were executed.
     pub(crate) fn replies(&self) -> &[Reply] {
         match self {
-            Self::Executed(replies) | Self::ExecutedInPart(replies) => replies,
+            Self::Executed(replies) | Self::ExecutedInPart(replies) | Self::CutAtRead(replies) => {
+                replies
+            }
             Self::Deferred | Self::Aborted | Self::Misplaced => &[],
         }
     }
@@ -118,6 +131,13 @@ mod tests {
             (null(), 2, false, true, ExecutedInPart(null())),
             (null(), 2, true, false, Aborted),
             (vec![Reply::Push(vec![])], 2, false, true, Misplaced),
+            (
+                vec![Reply::Push(vec![Reply::Null])],
+                2,
+                false,
+                true,
+                CutAtRead(vec![]),
+            ),
         ] {
             let batch = BatchShape {
                 commands,

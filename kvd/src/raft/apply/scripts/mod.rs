@@ -3,6 +3,7 @@
 //! A `rehearsal` gives a `prepared` entry, which holds the scripts' effects. The leader also keeps
 //! the `precomputed` result, so that it need not execute the entry again.
 
+pub(crate) mod messages;
 pub(crate) mod precomputed;
 pub(super) mod prepared;
 pub(crate) mod rehearsal;

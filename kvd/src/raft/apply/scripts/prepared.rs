@@ -22,6 +22,7 @@ use kvd_core::keyspace::Txn;
 use kvd_core::resp::Reply;
 use smallvec::SmallVec;
 
+use super::messages;
 use crate::raft::apply::entries::batch::{GroupError, known_row};
 use crate::raft::codec::{Malformed, Reader};
 use crate::raft::entry::{Group, GroupBuilder};
@@ -130,7 +131,10 @@ pub(crate) fn apply_effects(
     let [_, reply, effects, once @ ..] = args else {
         return Err(MALFORMED.into());
     };
-    within_once(once, txn, |txn| {
+    // ONCE must not store the messages.
+    let logged = read_reply(&mut Reader::new(Bytes::copy_from_slice(reply)))?;
+    let (reply, returned) = messages::detach(logged);
+    let reply = within_once(once, txn, |txn| {
         let (mut rest, mut savepoint) = (*effects, txn.long_savepoint());
         while !rest.is_empty() {
             match ScriptEffect::decode(&mut rest).ok_or(MALFORMED)? {
@@ -146,6 +150,7 @@ pub(crate) fn apply_effects(
             }
             txn.compact_undo(&mut savepoint);
         }
-        Ok(read_reply(&mut Reader::new(Bytes::copy_from_slice(reply)))?)
-    })
+        Ok(reply)
+    })?;
+    Ok(messages::attach(reply, returned))
 }

@@ -19,6 +19,7 @@ use kvd_core::storage::{Stack, Store};
 use kvd_core::work::ENTRY_WORK;
 use tokio::time::Instant;
 
+use super::messages;
 use super::precomputed::{Computed, Overlay};
 use super::prepared::{ScriptGuard, put_effects, within_once};
 use crate::access::Caller;
@@ -30,10 +31,15 @@ use crate::raft::apply::entries::executor::{
 use crate::raft::apply::entries::outcome::BatchOutcome;
 use crate::raft::apply::position::Position;
 use crate::raft::entry::{Group, GroupBuilder, Rule, Stamp};
+use crate::raft::steps::StepMark;
 use crate::scripting::{Allowance, Effects, ScriptContext, Scripts};
 
 /// After this time, the batches not yet started wait for the next entry.
 const ENTRY_TIME: Duration = Duration::from_millis(50);
+
+/// After this time, a batch that marks its steps ends before the next one. Each step has its own
+/// [`batch_time`].
+const STEPS_TIME: Duration = Duration::from_millis(250);
 
 /// The least [`batch_time`], so that a short limit for one script still allows long pipelines.
 const BATCH_TIME_MIN: Duration = Duration::from_secs(7);
@@ -136,7 +142,10 @@ struct Rewrite {
     messages: Vec<Message>,
     /// The bytes that scripts may still add.
     room: usize,
+    /// When the batch began, or its latest marked step.
     began: Instant,
+    /// See [`StepMark::BeginsReturningMessages`].
+    returns_messages: bool,
     /// `None` before the first script.
     reads: Option<ScriptReads>,
     lists_reads: bool,
@@ -267,18 +276,39 @@ impl Rehearsal<'_> {
             messages: Vec::new(),
             room: self.allowance.bytes.saturating_sub(group.bytes()),
             began: Instant::now(),
+            returns_messages: false,
             reads: None,
             lists_reads: group.author.is_some() && txn.level() >= HISTORY_LEVEL,
             has_rolled_back: false,
             unlogged_time: Duration::ZERO,
         };
         let mut asks_for_digest = false;
+        let batch_began = rewrite.began;
+        let batch_room = rewrite.room;
+        // A read that is too much work stays in the batch, which then ends there at apply too.
         let mut execute = |call: &Call<'_>, txn: &mut Txn<'_>| {
-            if is_interpreted(call.args) {
-                return self.run_script(call, group.caller.as_deref(), txn, &mut rewrite);
+            let mark = group
+                .steps
+                .as_ref()
+                .map(|steps| steps.at(rewrite.commands.len()));
+            if mark.is_some_and(|mark| mark != StepMark::Continues) {
+                rewrite.began = Instant::now();
+                rewrite.returns_messages = mark == Some(StepMark::BeginsReturningMessages);
             }
-            rewrite.commands.command(call.args);
-            run_command(call, txn)
+            if !is_interpreted(call.args) {
+                rewrite.commands.command(call.args);
+                return run_command(call, txn);
+            }
+            let reply = self.run_script(call, group.caller.as_deref(), txn, &mut rewrite);
+            let used_bytes = batch_room.saturating_sub(rewrite.room);
+            if mark.is_some()
+                && (batch_began.elapsed() >= STEPS_TIME || used_bytes >= self.entry_bytes)
+            {
+                let mut room = txn.room();
+                room.any = 0;
+                txn.set_room(room);
+            }
+            reply
         };
         let mut outcome = run_group(group, txn, seed, &mut asks_for_digest, Some(&mut execute))?;
         let has_failed =
@@ -375,6 +405,13 @@ impl Rehearsal<'_> {
             effects = Some(recorded);
             Ok(reply)
         })?;
+        let returned = match &mut effects {
+            Some(effects) if rewrite.returns_messages => std::mem::take(&mut effects.messages),
+            _ => Vec::new(),
+        };
+        // They count as a part of the reply from here on.
+        rewrite.room += returned.iter().map(Message::bytes).sum::<usize>();
+        let reply = messages::attach(reply, returned);
         // If ONCE replied without running the script, it does the same at apply.
         let logged = if effects.is_some() {
             &reply

@@ -1,0 +1,60 @@
+//! Messages that return to the client's connection with their script's reply.
+//!
+//! The leader usually publishes a script's messages at apply. They would then overtake a PUBLISH of
+//! the same batch, which the connection performs afterwards. In such a batch the logged reply is
+//!
+//! ```text
+//! push [ encoded reply, (is for a shard, channel, payload)* ]
+//! ```
+//!
+//! No script can give a push reply. Its own reply stays encoded, since it may have the greatest depth.
+
+use kvd_core::pubsub::Message;
+use kvd_core::resp::Reply;
+
+use crate::raft::codec::Reader;
+use crate::raft::reply_codec::{put_reply, read_reply};
+
+pub(super) fn attach(reply: Reply, messages: Vec<Message>) -> Reply {
+    if messages.is_empty() {
+        return reply;
+    }
+    let mut encoded = Vec::new();
+    put_reply(&mut encoded, &reply);
+    let mut parts = vec![Reply::Bulk(encoded.into())];
+    for message in messages {
+        parts.push(Reply::Bool(message.shard));
+        parts.push(Reply::Bulk(message.channel));
+        parts.push(Reply::Bulk(message.payload));
+    }
+    Reply::Push(parts)
+}
+
+/// Undoes [`attach`]. Any other reply has no messages.
+#[inline]
+pub(crate) fn detach(reply: Reply) -> (Reply, Vec<Message>) {
+    match &reply {
+        Reply::Push(parts) => decode(parts).unwrap_or((reply, Vec::new())),
+        _ => (reply, Vec::new()),
+    }
+}
+
+fn decode(parts: &[Reply]) -> Option<(Reply, Vec<Message>)> {
+    let [Reply::Bulk(encoded), fields @ ..] = parts else {
+        return None;
+    };
+    let messages = fields.chunks(3).map(|fields| match fields {
+        [
+            Reply::Bool(shard),
+            Reply::Bulk(channel),
+            Reply::Bulk(payload),
+        ] => Some(Message {
+            shard: *shard,
+            channel: channel.clone(),
+            payload: payload.clone(),
+        }),
+        _ => None,
+    });
+    let reply = read_reply(&mut Reader::new(encoded.clone())).ok()?;
+    Some((reply, messages.collect::<Option<_>>()?))
+}

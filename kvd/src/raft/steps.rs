@@ -1,0 +1,59 @@
+//! The steps of a command batch: the units that apply executes whole or not at all.
+
+use bytes::Bytes;
+
+use super::codec::Malformed;
+
+/// What a command is within its batch. The values are stored.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum StepMark {
+    /// It belongs to the step of the previous command.
+    Continues = 0,
+    Begins = 1,
+    /// It begins a step that only reads. If that is too much work, the batch ends before it.
+    BeginsBoundedRead = 2,
+    /// It begins a step whose scripts leave their messages to the client's connection; see
+    /// `apply::scripts::messages`.
+    BeginsReturningMessages = 3,
+}
+
+const ALL: [StepMark; 4] = [
+    StepMark::Continues,
+    StepMark::Begins,
+    StepMark::BeginsBoundedRead,
+    StepMark::BeginsReturningMessages,
+];
+
+/// A mark for each command of a batch.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct StepMarks(Bytes);
+
+impl StepMarks {
+    pub(crate) fn new(marks: &[StepMark]) -> Self {
+        StepMarks(marks.iter().map(|mark| *mark as u8).collect())
+    }
+
+    pub(super) fn decode(bytes: Bytes) -> Result<Self, Malformed> {
+        if bytes.iter().any(|mark| usize::from(*mark) >= ALL.len()) {
+            return Err(Malformed("command batch: unknown step"));
+        }
+        Ok(StepMarks(bytes))
+    }
+
+    pub(super) fn as_bytes(&self) -> &[u8] {
+        &self.0
+    }
+
+    /// The mark of the command at `position`. A command without one is a step of its own.
+    #[inline]
+    pub(crate) fn at(&self, position: usize) -> StepMark {
+        let mark = self.0.get(position);
+        mark.map_or(StepMark::Begins, |mark| ALL[usize::from(*mark)])
+    }
+
+    /// The number of commands in the step that begins at `position`.
+    pub(crate) fn step_len(&self, position: usize) -> usize {
+        let rest = (position + 1..).take_while(|next| self.at(*next) == StepMark::Continues);
+        1 + rest.count()
+    }
+}

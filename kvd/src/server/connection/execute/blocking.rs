@@ -1,0 +1,307 @@
+//! Executes a blocking command: a first step on this connection, then a wait for the dispatcher.
+
+use std::future::{pending, poll_fn};
+use std::pin::pin;
+use std::sync::Arc;
+use std::task::Poll;
+use std::time::Duration;
+
+use futures_util::FutureExt as _;
+use kvd_core::command::data::blocking::{Blocking, Step};
+use kvd_core::command::session::effect::Unblocked;
+use kvd_core::resp::Reply;
+use tokio::time::{Instant, sleep};
+
+use super::redirect::refusals;
+use crate::env;
+use crate::node::ReadLevel;
+use crate::raft::entry::Group;
+use crate::server::blocked::{Served, Ticket, Waiter};
+use crate::server::clients::unblocked_error;
+use crate::server::connection::batch::BatchStep;
+use crate::server::connection::cut_off::CutOffGuard;
+use crate::server::connection::output::ReplyWriter;
+use crate::server::connection::slots::Hold;
+use crate::server::connection::socket::{ARRIVAL_GRACE, Disconnected, HALF_CLOSE_GRACE, Socket};
+use crate::server::host::{Host, internal};
+use crate::server::proposed::BatchError;
+use crate::server::reads::ReadAttempts;
+use crate::server::replies::HeldReply;
+use crate::server::request::{Args, Request};
+use crate::server::session::Session;
+use crate::server::shared::Shared;
+
+/// Executes a blocking step, and sends its reply.
+pub(super) async fn execute(
+    shared: &Shared,
+    session: &mut Session,
+    output: &mut ReplyWriter,
+    step: &BatchStep,
+) -> Result<(), Disconnected> {
+    let request = step.request().expect("it is no reply");
+    output.socket().report_running(request);
+    session.tracker.track_all(step.requests());
+    let guard = CutOffGuard::new(session, session.needs_quorum(request.spec));
+    guard
+        .run(pin!(answer(shared, session, output, step, request)))
+        .await?
+}
+
+async fn answer(
+    shared: &Shared,
+    session: &mut Session,
+    output: &mut ReplyWriter,
+    step: &BatchStep,
+    request: &Request,
+) -> Result<(), Disconnected> {
+    let mut command = None;
+    let mut hold = Hold::default();
+    let arrived = Instant::now();
+    let mut started = arrived;
+    let reply: HeldReply = loop {
+        if let [Some(reply)] =
+            &refusals(shared, session, std::slice::from_ref(step), &mut hold).await[..]
+        {
+            output.put(reply, session.protocol());
+            return Ok(());
+        }
+        let waited_from = started;
+        let Some(outcome) = serve(
+            shared,
+            session,
+            output,
+            request,
+            arrived,
+            &mut started,
+            &mut command,
+        )
+        .await
+        else {
+            session.close();
+            return Ok(());
+        };
+        match outcome {
+            Served::Misplaced => {}
+            Served::Reply(reply, index) => {
+                session.record_write(index);
+                break request.shaped(reply, session.protocol()).into();
+            }
+            Served::Read(args) => {
+                let args = Args::copied(&args.iter().map(|arg| &arg[..]).collect::<Vec<_>>());
+                let read = shared.reader.read_some(
+                    session,
+                    vec![Request {
+                        args,
+                        ..request.clone()
+                    }],
+                    true,
+                );
+                match Box::pin(read).await.1.map(|mut held| held.remove(0)) {
+                    // The entries have gone meanwhile, so the client waits after all.
+                    Ok(held) if held.is_null_array(session.protocol()) => continue,
+                    Ok(held) => break held,
+                    Err(BatchError::Misplaced) => {}
+                    Err(error) => break error.into_reply().into(),
+                }
+            }
+        }
+        // The time that it was blocked does not count as held.
+        if started != waited_from {
+            hold = Hold::default();
+        }
+        hold.back_off().await;
+    };
+    shared
+        .stats
+        .count_one(session, request, reply.is_error(), started.elapsed());
+    match reply {
+        HeldReply::Built(reply, None) => {
+            output
+                .send(session, &shared.reader, vec![reply], None)
+                .await
+        }
+        held => output.send_held(session, held).await,
+    }
+}
+
+/// `None` if the connection is to close. Moves `started` past a wait, which is not execution time.
+async fn serve(
+    shared: &Shared,
+    session: &mut Session,
+    output: &mut ReplyWriter,
+    request: &Request,
+    arrived: Instant,
+    started: &mut Instant,
+    again: &mut Option<Blocking>,
+) -> Option<Served> {
+    let command = again
+        .take()
+        .or_else(|| request.blocking())
+        .expect("the request may wait");
+    let ticket = Ticket::take(&shared.blocked, command.awaited_keys(session.db()));
+    let first = first_step(session, shared, request, command);
+    let (command, step) = match output.socket().unless_gone(first, ARRIVAL_GRACE).await? {
+        Ok(first) => first,
+        Err(error) => return Some(error.into()),
+    };
+    session.refresh_login();
+    if let Err(denied) = shared.logins.recheck(session, request) {
+        return Some(denied.into());
+    }
+    let recheck = shared.logins.recheck_later(session, request);
+    let waiter = Arc::new(Waiter::new(
+        command,
+        request.slot_use().ok(),
+        session.db(),
+        session.tracker.author(),
+        recheck,
+    ));
+    match step {
+        Step::Wait => {}
+        Step::Reply(reply) => return Some(reply.into()),
+        Step::Attempt(args) if request.spec.is_read() => return Some(Served::Read(args)),
+        Step::Attempt(args) => {
+            output
+                .socket()
+                .unless_gone(ticket.yield_to_older(&waiter), ARRIVAL_GRACE)
+                .await?;
+            let served = attempt(&*shared.host, output.socket(), waiter.batch(&args)).await?;
+            if !matches!(served, Served::Reply(Reply::Null | Reply::NullArray, _)) {
+                return Some(served);
+            }
+        }
+    }
+    if output.socket().is_half_closed() {
+        return None;
+    }
+    ticket.block(&waiter);
+    let served = wait_blocked(shared, session, output, request, &waiter, arrived.elapsed()).await?;
+    *started = Instant::now();
+    // If that read finds nothing, `$` must keep its meaning.
+    *again = matches!(served, Served::Read(_)).then(|| waiter.command.clone());
+    // ONCE must store a timeout too: an earlier try may be waiting, or served, on another node.
+    if waiter.command.is_once() && served.is_timeout() {
+        output
+            .socket()
+            .while_served(
+                &shared.clients,
+                shared.clients.pause.over(true),
+                Duration::ZERO,
+            )
+            .await?;
+        let batch = waiter.batch(&request.args.slices());
+        return attempt(&*shared.host, output.socket(), batch).await;
+    }
+    Some(served)
+}
+
+async fn attempt(host: &dyn Host, socket: &mut Socket, batch: Group) -> Option<Served> {
+    let served = host.propose(batch).map(Served::from);
+    socket.unless_gone(served, HALF_CLOSE_GRACE).await
+}
+
+/// Waits for the reply, and writes push messages meanwhile.
+async fn wait_blocked(
+    shared: &Shared,
+    session: &mut Session,
+    output: &mut ReplyWriter,
+    request: &Request,
+    waiter: &Waiter,
+    elapsed: Duration,
+) -> Option<Served> {
+    let entry = session.entry.clone();
+    let (unblocked, clients) = (entry.block(), shared.clients.clone());
+    let expired = async {
+        match waiter.command.timeout {
+            Some(timeout) => sleep(timeout.saturating_sub(elapsed)).await,
+            None => pending().await,
+        }
+    };
+    let mut outcome = pin!(async {
+        let reply = tokio::select! {
+            biased;
+            served = waiter.served() => return Some(served),
+            Ok(with) = unblocked => Some(match with {
+                Unblocked::Timeout => Reply::NullArray,
+                Unblocked::Error => unblocked_error(),
+            }),
+            () = expired => Some(Reply::NullArray),
+            () = clients.stopped() => None,
+        };
+        let stops = reply.is_none();
+        waiter.end(reply.unwrap_or(Reply::NullArray).into()).await;
+        Some(waiter.served().await).filter(|served| !stops || !served.is_timeout())
+    });
+    loop {
+        // The socket registers the waker that the inbox uses.
+        let pushed = poll_fn(|_| {
+            if entry.inbox.any() {
+                Poll::Ready(())
+            } else {
+                Poll::Pending
+            }
+        });
+        tokio::select! {
+            biased;
+            served = &mut outcome => return served,
+            _ = output.socket().pump_until_eof() => return None,
+            // The invalidations that an attempt causes must follow its reply.
+            () = pushed.then(|()| waiter.idle()) => {}
+        }
+        let delivery = session.begin_delivery();
+        if session.is_closing() {
+            return None;
+        }
+        // A change of the user arrives like a push message.
+        if let Err(denied) = shared
+            .logins
+            .check(session, request.spec, &request.args.slices())
+        {
+            waiter.end(denied.into()).await;
+        }
+        output.send_pushes(session, delivery).await.ok()?;
+    }
+}
+
+/// Reads the keys of a request that has just arrived.
+async fn first_step(
+    session: &mut Session,
+    shared: &Shared,
+    request: &Request,
+    mut command: Blocking,
+) -> Result<(Blocking, Step), BatchError> {
+    // A client that repeats this step has been waiting since the last barrier.
+    session.forget_barrier();
+    let mut attempts = ReadAttempts::new(if request.spec.is_read() {
+        session.read_level()
+    } else {
+        ReadLevel::Linearizable
+    });
+    let (requests, db) = (std::slice::from_ref(request), request.db);
+    let inline = request.spec.is_cheap(request.args.len()) && shared.host.reads_are_fast();
+    loop {
+        let (reading, _permit) = shared
+            .reader
+            .views
+            .checked(session, &mut attempts, requests, !inline)
+            .await?;
+        let inline = inline && reading.fetcher.is_none();
+        let look = move || {
+            let view = reading.database(db).map_err(Into::into);
+            let seen = view.and_then(|view| Ok((command.first_step(&view)?, view.met_due())));
+            (command, seen)
+        };
+        let seen;
+        (command, seen) = if inline {
+            look()
+        } else {
+            let looked = env::blocking(&*shared.env.workers, look).await;
+            looked.ok_or_else(internal)?
+        };
+        match seen {
+            Ok((Step::Reply(_), met_due)) if attempts.must_repeat(met_due) => {}
+            Ok((step, _)) => return Ok((command, step)),
+            Err(failure) => return Ok((command, shared.blocked.failed_step(failure))),
+        }
+    }
+}

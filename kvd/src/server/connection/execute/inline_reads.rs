@@ -1,0 +1,205 @@
+//! Executes cheap reads on the I/O thread, and encodes their replies straight into the output.
+//! A read whose reply turns out long starts again on a worker, as does a miss on a slow engine.
+
+use kvd_core::command::{Call, Flags, REPLY_BYTES_MAX, Role};
+use kvd_core::keyspace::{Lookups, View};
+use kvd_core::resp::{OutputBuffer, Protocol, Reply};
+use kvd_core::{allowance, command, resp, storage};
+use tokio::time::Instant;
+
+use crate::node::Reading;
+use crate::server::connection::batch::{BatchStep, commands};
+use crate::server::host::Host;
+use crate::server::proposed::BatchError;
+use crate::server::reads::{INLINE_READS_MAX, ReadAttempts, failed};
+use crate::server::replies::{BATCH_BYTES_MAX, OWN_BYTES};
+use crate::server::request::Request;
+use crate::server::session::Session;
+use crate::server::shared::Shared;
+
+/// The statistics of reads that were encoded directly into the output.
+#[derive(Default)]
+struct Ran {
+    requests: usize,
+    steps: usize,
+    lookups: Lookups,
+    /// One bit for each request.
+    failed: u64,
+    /// Error prefixes.
+    errors: Vec<String>,
+    met_due: bool,
+}
+
+/// The outcome of one read.
+enum Inline {
+    /// Its reply is in the output.
+    Written,
+    Built(Reply),
+    /// It must execute again, in a later batch or on a worker.
+    Deferred,
+}
+
+/// Whether these reads may be tried on this thread.
+pub(super) fn are_possible(host: &dyn Host, session: &Session, steps: &[BatchStep]) -> bool {
+    let is_quick = |request: &Request| {
+        request.spec.is_range_read()
+            || request.spec.is_cheap(request.args.len()) && !request.spec.has(Flags::LOCAL)
+    };
+    commands(steps).count() <= INLINE_READS_MAX
+        && commands(steps).all(is_quick)
+        && !session.settings().notify_keyspace_events.has_misses()
+        && host.reads_are_fast()
+}
+
+/// Executes reads up to the first whose reply does not fit in memory, copying each value once, from
+/// the engine into the output. Returns the number of steps answered; 0 if a worker must go on.
+pub(super) async fn answer_some(
+    shared: &Shared,
+    session: &mut Session,
+    out: &mut OutputBuffer,
+    steps: &[BatchStep],
+    started: Instant,
+) -> Result<usize, BatchError> {
+    let views = &shared.reader.views;
+    let mut attempts = ReadAttempts::new(session.read_level());
+    let ran = loop {
+        let (reading, _) = views.checked(session, &mut attempts, &[], false).await?;
+        views.check_slots(&reading, commands(steps))?;
+        // The barrier may have brought a change of the user, which the general path handles.
+        let grant = session.login().grant();
+        if commands(steps).any(|request| request.grant != grant) {
+            return Ok(0);
+        }
+        let mark = out.mark();
+        match answer_from(shared, session.protocol(), out, &reading, steps) {
+            Ok(ran) if attempts.must_repeat(ran.met_due) => out.roll_back(&mark),
+            Ok(ran) => break ran,
+            Err(error) => {
+                out.roll_back(&mark);
+                drop(reading);
+                return Err(shared.host.read_failed(&error).into());
+            }
+        }
+    };
+    let share = started.elapsed() / ran.requests.max(1) as u32;
+    let failures = (0..ran.requests).map(|n| ran.failed >> n & 1 == 1);
+    shared
+        .stats
+        .count(session, commands(steps).zip(failures), share);
+    shared.stats.metrics.looked_up(ran.lookups);
+    for prefix in &ran.errors {
+        shared.stats.metrics.error(prefix);
+    }
+    Ok(ran.steps)
+}
+
+fn answer_from(
+    shared: &Shared,
+    protocol: Protocol,
+    out: &mut OutputBuffer,
+    reading: &Reading,
+    steps: &[BatchStep],
+) -> Result<Ran, storage::Error> {
+    let first = commands(steps)
+        .next()
+        .expect("the segment begins with a read");
+    let view = reading.database(first.db).map_err(failed)?;
+    if steps.len() > 1 {
+        let with_key = commands(steps).filter(|request| request.args.len() > 1);
+        view.prefetch(with_key.map(|request| &request.args[1][..]));
+    }
+    let mut ran = Ran::default();
+    let begin = out.len();
+    let bytes_max = OWN_BYTES + shared.reader.replies().room();
+    for step in steps {
+        let bytes = out.len() - begin;
+        if ran.requests > 0 && bytes >= BATCH_BYTES_MAX.min(bytes_max) {
+            break;
+        }
+        ran.steps += 1;
+        if let BatchStep::Reply(answer) = step {
+            ran.errors.extend(answer.error_prefix().map(str::to_owned));
+            resp::write(answer, protocol, out);
+            continue;
+        }
+        let request = step.request().expect("it is no reply");
+        let (room, lookups) = (bytes_max.saturating_sub(bytes), view.lookups());
+        let mut execute = || execute_inline(shared, protocol, out, request, &view, room);
+        let executed = match reading.fetcher {
+            Some(_) => allowance::from_table(execute).unwrap_or(Ok(Inline::Deferred)),
+            None => execute(),
+        };
+        let reply = match executed? {
+            Inline::Written => {
+                ran.requests += 1;
+                continue;
+            }
+            Inline::Built(reply) => reply,
+            Inline::Deferred => {
+                return Ok(Ran {
+                    steps: ran.steps - 1,
+                    lookups,
+                    met_due: view.met_due(),
+                    ..ran
+                });
+            }
+        };
+        if let Some(prefix) = reply.error_prefix() {
+            ran.errors.push(prefix.to_owned());
+            ran.failed |= 1 << ran.requests;
+        }
+        ran.requests += 1;
+        resp::write(&reply, protocol, out);
+    }
+    (ran.lookups, ran.met_due) = (view.lookups(), view.met_due());
+    Ok(ran)
+}
+
+/// `room` is the memory that the reply may take.
+#[inline]
+fn execute_inline(
+    shared: &Shared,
+    protocol: Protocol,
+    out: &mut OutputBuffer,
+    request: &Request,
+    view: &View<'_>,
+    room: usize,
+) -> Result<Inline, storage::Error> {
+    let spec = request.spec;
+    if spec.is(Role::Get) {
+        let mut outcome = Inline::Deferred;
+        let found = command::run_get(spec, &request.args[1], view, &mut |value| {
+            if value.len() <= room {
+                out.put_value(value);
+                outcome = Inline::Written;
+            }
+        })?;
+        return Ok(match found {
+            Ok(true) => outcome,
+            Ok(false) => Inline::Built(Reply::Null),
+            Err(reply) => Inline::Built(reply),
+        });
+    }
+    let mut call = Call {
+        args: &request.args.slices(),
+        seed: shared.env.random.next(),
+        room: REPLY_BYTES_MAX,
+    };
+    if spec.is_streamed() {
+        if spec.is_range_read() {
+            call.room = command::INLINE_RANGE_BYTES_MAX;
+        }
+        call.room = call.room.min(room);
+        let is_written = command::run_range(spec, &call, view, protocol, out)?;
+        return Ok(if is_written {
+            Inline::Written
+        } else {
+            Inline::Deferred
+        });
+    }
+    let reply = command::run_read(spec, &call, view)?;
+    if reply.bytes() > room {
+        return Ok(Inline::Deferred);
+    }
+    Ok(Inline::Built(request.shaped(reply, protocol)))
+}

@@ -1,0 +1,221 @@
+//! Runs the handler of a session command, and does around it what needs the socket: writes pending
+//! push messages first, or gives the handler up when the client goes.
+
+use std::time::Duration;
+
+use kvd_core::command::session::effect::{Backup, ReplyMode};
+use kvd_core::command::{Action, Effect};
+use kvd_core::pubsub::Family;
+use kvd_core::resp::{Protocol, Reply};
+use tokio::time::Instant;
+
+use super::sync::sync;
+use crate::server::connection::batch::BatchStep;
+use crate::server::connection::output::ReplyWriter;
+use crate::server::connection::socket::{Disconnected, HALF_CLOSE_GRACE};
+use crate::server::handlers::{handle, handshake, parse_action, publish};
+use crate::server::request::Request;
+use crate::server::session::Session;
+use crate::server::shared::Shared;
+
+/// Performs a local step, and sends its reply.
+pub(super) async fn answer(
+    shared: &Shared,
+    session: &mut Session,
+    output: &mut ReplyWriter,
+    step: BatchStep,
+) -> Result<(), Disconnected> {
+    let has_data =
+        matches!(&step, BatchStep::Local(_, Some(action)) if matches!(**action, Action::Cursor(_)));
+    match perform_step(shared, session, output, step).await {
+        Some(reply) if has_data => {
+            Box::pin(output.send(session, &shared.reader, vec![reply], None)).await?
+        }
+        Some(reply) => output.put(&reply, session.protocol()),
+        None => {}
+    }
+    output.socket().flush_if_large().await
+}
+
+/// Performs and counts a local step. Returns its reply, if it has one.
+pub(super) async fn perform_step(
+    shared: &Shared,
+    session: &mut Session,
+    output: &mut ReplyWriter,
+    step: BatchStep,
+) -> Option<Reply> {
+    let BatchStep::Local(request, Some(action)) = step else {
+        unreachable!("the caller passes a local step of the batch");
+    };
+    let started = Instant::now();
+    // The user may have changed during the earlier steps.
+    session.refresh_login();
+    let reply = match shared.logins.recheck(session, &request) {
+        Ok(()) => perform(shared, session, output, *action).await,
+        Err(denied) => Some(denied),
+    };
+    let has_failed = reply.as_ref().is_some_and(Reply::is_error);
+    session.refresh_settings(&shared.settings);
+    shared
+        .stats
+        .count_one(session, &request, has_failed, started.elapsed());
+    reply
+}
+
+/// Performs a session command of a transaction, and returns its replies.
+pub(super) async fn perform_queued(
+    shared: &Shared,
+    session: &mut Session,
+    output: &mut ReplyWriter,
+    request: &Request,
+) -> Vec<Reply> {
+    let mut action = parse_action(session, request);
+    // As in Redis, WAIT does not block inside a transaction.
+    if let Action::Effect(Effect::Wait { timeout, .. }) | Action::WaitAof { timeout, .. } =
+        &mut action
+    {
+        *timeout = Some(Duration::ZERO);
+    }
+    match action {
+        Action::Effect(Effect::Subscribe {
+            family: Family::Shard,
+            ..
+        }) => {
+            vec![Reply::error(
+                "ERR SSUBSCRIBE isn't allowed for a DENY BLOCKING client",
+            )]
+        }
+        // One element per name. Redis counts only one, which desynchronizes its clients.
+        Action::Effect(Effect::Subscribe { family, names }) => {
+            session.subscriptions.subscribe(family, names)
+        }
+        Action::Effect(Effect::Unsubscribe { family, names }) => {
+            let confirmations = session.subscriptions.unsubscribe(family, names);
+            // Outside subscriber mode, a RESP2 client would take a late message for a reply.
+            if session.protocol() == Protocol::Resp2
+                && !session.subscriptions.any()
+                && session.entry.inbox.take().is_err()
+            {
+                session.close();
+            }
+            confirmations
+        }
+        action => vec![
+            perform(shared, session, output, action)
+                .await
+                .unwrap_or(Reply::Ok),
+        ],
+    }
+}
+
+async fn perform(
+    shared: &Shared,
+    session: &mut Session,
+    output: &mut ReplyWriter,
+    action: Action,
+) -> Option<Reply> {
+    match action {
+        // The future of all handlers costs more than a message without subscribers.
+        Action::Effect(Effect::Publish(message)) => Some(publish(&*shared.host, message)),
+        other => Box::pin(dispatch(shared, session, output, other)).await,
+    }
+}
+
+async fn dispatch(
+    shared: &Shared,
+    session: &mut Session,
+    output: &mut ReplyWriter,
+    action: Action,
+) -> Option<Reply> {
+    match action {
+        Action::Sync => Box::pin(sync(shared, session, output)).await,
+        Action::Effect(Effect::Subscribe { family, names }) => {
+            let confirmations = session.subscriptions.subscribe(family, names);
+            output.put_confirmations(&confirmations, session.protocol());
+            None
+        }
+        Action::Effect(Effect::Unsubscribe { family, names }) => {
+            let confirmations = session.subscriptions.unsubscribe(family, names);
+            deliver_first(session, output).await;
+            output.put_confirmations(&confirmations, session.protocol());
+            None
+        }
+        Action::Effect(Effect::Hello(hello)) => {
+            let settings = &shared.settings;
+            if let Err(reply) =
+                handshake::authenticate_hello(session, &shared.logins, settings, &hello).await
+            {
+                return Some(reply);
+            }
+            if hello.protocol == Some(2) && session.protocol() == Protocol::Resp3 {
+                deliver_first(session, output).await;
+            }
+            let cut_off = &shared.operations.cut_off;
+            Some(handshake::hello(
+                session,
+                &*shared.host,
+                settings,
+                cut_off,
+                hello,
+            ))
+        }
+        Action::Effect(Effect::Reset) => {
+            session.stop_listening();
+            deliver_first(session, output).await;
+            output.set_mode(ReplyMode::On);
+            session.reset(shared.logins.reset_login(&session.entry));
+            Some(Reply::simple("RESET"))
+        }
+        Action::Effect(Effect::ReplyMode(mode)) => {
+            output.set_mode(mode);
+            (mode == ReplyMode::On).then_some(Reply::Ok)
+        }
+        Action::Effect(Effect::Shutdown(ref shutdown)) if !shutdown.abort => {
+            handle(session, shared, action).await;
+            session.close();
+            // The socket stays open until the process exits: the client takes the close as the sign
+            // that the data directory is unlocked.
+            if output.socket().flush().await.is_ok() {
+                shared.clients.keep_open(output.socket().take_stream());
+            }
+            None
+        }
+        _ if ends_with_its_client(&action) => {
+            let handled = handle(session, shared, action);
+            let reply = output
+                .socket()
+                .while_served(&shared.clients, handled, HALF_CLOSE_GRACE)
+                .await;
+            if reply.is_none() {
+                session.close();
+            }
+            reply
+        }
+        _ => Some(handle(session, shared, action).await),
+    }
+}
+
+/// Delivers the pending push messages while the client still expects them. In RESP2 it would take
+/// a later one for the reply to its next request.
+async fn deliver_first(session: &mut Session, output: &mut ReplyWriter) {
+    if output.deliver(session).await.is_err() {
+        session.close();
+    }
+}
+
+/// Whether a command is given up when its client goes or the server stops. The others run to
+/// completion.
+fn ends_with_its_client(action: &Action) -> bool {
+    matches!(
+        action,
+        Action::Shard(_)
+            | Action::WaitAof { .. }
+            | Action::Effect(
+                Effect::Wait { .. }
+                    | Effect::Sleep(_)
+                    | Effect::Enter { .. }
+                    | Effect::Compare
+                    | Effect::Backup(Backup::Open)
+            )
+    )
+}

@@ -1,0 +1,289 @@
+//! Executes a batch, segment by segment. Usually the whole batch is one segment.
+//!
+//! Every segment is placed, tracked, executed and answered. Whatever keeps a step from executing
+//! replaces it by its reply, and the remaining steps form the next segment.
+//!
+//! A connection has one proposal in flight. Its local effects follow that proposal, in order.
+
+mod answers;
+mod blocking;
+mod inline_reads;
+mod local;
+mod reads;
+mod redirect;
+mod segment;
+mod sync;
+mod window;
+mod writes;
+
+use std::pin::pin;
+use std::sync::Arc;
+
+use kvd_core::command::{Flags, Role};
+use kvd_core::resp::Reply;
+use tokio::time::Instant;
+
+use self::answers::{Executed, answer, refuse, refuse_commands};
+use self::segment::{ProposalRules, Segment};
+use self::writes::StepProposer;
+use super::batch::{Batch, BatchStep, commands};
+use super::cut_off::CutOffGuard;
+use super::output::ReplyWriter;
+use super::slots::Hold;
+use super::socket::Disconnected;
+use crate::server::host::Condition;
+use crate::server::proposed::BatchError;
+use crate::server::session::Session;
+use crate::server::shared::Shared;
+
+/// Executes the batches of one connection.
+pub(super) struct BatchExecutor {
+    shared: Arc<Shared>,
+    proposer: StepProposer,
+}
+
+impl BatchExecutor {
+    pub(super) fn new(shared: Arc<Shared>) -> Self {
+        BatchExecutor {
+            proposer: StepProposer::new(shared.writer.clone()),
+            shared,
+        }
+    }
+
+    /// Executes all steps and encodes their replies.
+    pub(super) async fn execute(
+        &mut self,
+        session: &mut Session,
+        output: &mut ReplyWriter,
+        batch: &mut Batch,
+    ) -> Result<(), Disconnected> {
+        let shared = &*self.shared;
+        let steps = batch.steps();
+        let Some(last) = steps.last() else {
+            return Ok(());
+        };
+        if let BatchStep::Command(request) = last {
+            session.entry.info().command = request.spec.name;
+        }
+        let ended_by = last
+            .request()
+            .filter(|_| last.runs_alone())
+            .map(|request| request.spec);
+        let has_writes = steps.iter().any(BatchStep::writes);
+        let rules = has_writes.then(|| ProposalRules::new(&*shared.host, session, steps));
+        self.proposer.begin_batch(steps, rules.as_ref());
+        // These requests may have arrived after the last barrier began.
+        session.forget_barrier();
+        let mut hold = Hold::default();
+        while let steps @ [_, ..] = batch.steps() {
+            match &steps[0] {
+                BatchStep::Reply(reply) => {
+                    output.put(reply, session.protocol());
+                    batch.discard(1);
+                    output.socket().flush_if_large().await?;
+                    continue;
+                }
+                step @ BatchStep::Blocking(_) => {
+                    Box::pin(blocking::execute(shared, session, output, step)).await?;
+                    batch.discard(1);
+                    continue;
+                }
+                _ => {}
+            }
+            let stays_out = self.proposer.take_is_before_large_read() && !steps[0].writes();
+            let proposal = rules
+                .as_ref()
+                .filter(|_| !stays_out)
+                .and_then(|rules| rules.proposal(steps));
+            let segment = proposal.unwrap_or_else(|| segment::unlogged(steps));
+            let steps = &mut steps[..segment.len()];
+            let started = Instant::now();
+            if redirect::may_refuse(shared, session, steps) {
+                let refusals =
+                    Box::pin(redirect::refusals(shared, session, steps, &mut hold)).await;
+                if refuse_misplaced(shared, session, steps, refusals, started) {
+                    continue;
+                }
+            }
+            let guard = cut_off_guard(session, segment, steps);
+            let proposer = &mut self.proposer;
+            let ran = guard
+                .run(pin!(run(shared, proposer, session, output, batch, segment)))
+                .await??;
+            match ran {
+                Err(BatchError::Misplaced) => {
+                    Box::pin(hold.back_off()).await;
+                    continue;
+                }
+                Err(error) => {
+                    Box::pin(recover(
+                        shared,
+                        session,
+                        batch.steps(),
+                        segment,
+                        error,
+                        started,
+                    ))
+                    .await
+                }
+                Ok(()) => {}
+            }
+            hold = Hold::default();
+        }
+        if let Some(spec) = ended_by {
+            session.report_state(spec.name);
+            session.reset_caching_flag(Some(spec));
+        }
+        Ok(())
+    }
+}
+
+/// Answers some steps of `segment`, unless apply cuts it before the first. After a `BatchError`, all
+/// of them are still in the batch.
+async fn run(
+    shared: &Shared,
+    proposer: &mut StepProposer,
+    session: &mut Session,
+    output: &mut ReplyWriter,
+    batch: &mut Batch,
+    segment: Segment,
+) -> Result<Result<(), BatchError>, Disconnected> {
+    let steps = &batch.steps()[..segment.len()];
+    let started = Instant::now();
+    if steps[0].runs_alone()
+        && let Some(request) = steps[0].request()
+    {
+        output.socket().report_running(request);
+    }
+    let table = &shared.host.audience().tracking;
+    let probe = match &steps[0] {
+        step @ BatchStep::Transaction(_) => {
+            session.tracker.probe_transaction(table, step.requests())
+        }
+        _ => None,
+    };
+    if probe.is_none() {
+        session.tracker.track_all(commands(steps));
+    }
+    // What scripts read is known only afterwards, so a probe covers all keys meanwhile.
+    let scripts = session.tracker.probe_scripts(table);
+    let executed = match (segment, &steps[0]) {
+        (Segment::Reads(len), _) => {
+            let answered = reads::answer_some(shared, session, output, batch, len, started).await;
+            session.tracker.settle_scripts(scripts);
+            return answered;
+        }
+        (Segment::Proposal(_), _) => {
+            proposer
+                .propose(session, steps, output.take_has_spooled_write())
+                .await
+        }
+        (Segment::Single, BatchStep::Local(..)) => {
+            return local::answer(shared, session, output, batch.pop())
+                .await
+                .map(Ok);
+        }
+        (Segment::Single, step) => {
+            Box::pin(reads::read_transaction(&shared.reader, session, step)).await
+        }
+    };
+    session.tracker.settle_scripts(scripts);
+    let executed: Executed = match executed {
+        Ok(executed) => executed,
+        Err(error) => return Ok(Err(error)),
+    };
+    answer(shared, session, output, batch, executed, probe, started)
+        .await
+        .map(Ok)
+}
+
+fn cut_off_guard(session: &Session, segment: Segment, steps: &[BatchStep]) -> CutOffGuard {
+    let needs_quorum = || {
+        steps[0]
+            .commands()
+            .any(|request| session.needs_quorum(request.spec))
+    };
+    match (segment, &steps[0]) {
+        (Segment::Proposal(_), _) => CutOffGuard::new(session, true),
+        (Segment::Reads(_), _) => CutOffGuard::new(session, needs_quorum()),
+        (_, BatchStep::Local(request, _)) => {
+            CutOffGuard::only_if(session, request.spec.is(Role::Watch))
+        }
+        (Segment::Single, _) => CutOffGuard::only_if(session, needs_quorum()),
+    }
+}
+
+/// Replaces the steps that have a refusal, and returns whether there are any.
+fn refuse_misplaced(
+    shared: &Shared,
+    session: &Session,
+    steps: &mut [BatchStep],
+    refusals: Vec<Option<Reply>>,
+    started: Instant,
+) -> bool {
+    let has_refusals = refusals.iter().any(Option::is_some);
+    for (step, refusal) in steps.iter_mut().zip(refusals) {
+        match (&step, refusal) {
+            (_, None) => {}
+            // It counts on the node that executes it.
+            (BatchStep::Command(_), Some(reply)) => *step = BatchStep::Reply(reply),
+            (_, Some(reply)) => refuse(&shared.stats, session, step, reply, started.elapsed()),
+        }
+    }
+    has_refusals
+}
+
+/// Gives `error` to the steps that it concerns. A batch is not atomic, so the others execute again.
+async fn recover(
+    shared: &Shared,
+    session: &mut Session,
+    all: &mut [BatchStep],
+    segment: Segment,
+    error: BatchError,
+    started: Instant,
+) {
+    let error = match error {
+        BatchError::UserChanged => match shared.host.ensure(Condition::UsersConfirmed).await {
+            Ok(()) => return check_again(shared, session, all, started),
+            Err(reply) => BatchError::Other(reply),
+        },
+        other => other,
+    };
+    let is_cause: fn(&BatchStep) -> bool = match error {
+        BatchError::Aborted => |step| step.watched().is_some(),
+        BatchError::DiskFull(_) => |step| {
+            step.commands()
+                .any(|request| request.spec.has(Flags::DENYOOM))
+        },
+        BatchError::Busy(_) => BatchStep::writes,
+        _ => |_| false,
+    };
+    let steps = &mut all[..segment.len()];
+    let is_concerned = if steps.iter().any(is_cause) {
+        is_cause
+    } else {
+        |step: &BatchStep| step.has_commands() || step.watched().is_some()
+    };
+    refuse_commands(
+        &shared.stats,
+        session,
+        steps,
+        is_concerned,
+        &error.into_reply(),
+        started,
+    );
+}
+
+/// Checks all commands against the confirmed users. Those include every change that was acknowledged
+/// before the requests arrived, so the leader need not check again.
+fn check_again(shared: &Shared, session: &mut Session, steps: &mut [BatchStep], started: Instant) {
+    session.refresh_login();
+    for part in steps.iter_mut().flat_map(BatchStep::parts_mut) {
+        if let BatchStep::Command(request) = part {
+            match shared.logins.recheck(session, request) {
+                Ok(()) => request.grant = None,
+                Err(denied) => refuse(&shared.stats, session, part, denied, started.elapsed()),
+            }
+        }
+    }
+}

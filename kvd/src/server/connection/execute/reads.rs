@@ -1,0 +1,93 @@
+//! Executes reads outside the log: inline if they are cheap, otherwise through the `Reader`.
+
+use tokio::time::Instant;
+
+use super::answers::Executed;
+use super::inline_reads;
+use crate::server::connection::batch::{Batch, BatchStep, commands};
+use crate::server::connection::output::ReplyWriter;
+use crate::server::connection::socket::Disconnected;
+use crate::server::proposed::BatchError;
+use crate::server::reads::Reader;
+use crate::server::replies::{HeldReply, OWN_BYTES};
+use crate::server::request::Request;
+use crate::server::session::Session;
+use crate::server::shared::Shared;
+
+/// Answers as many of the first `len` steps as fit in memory. They are reads and known replies.
+pub(super) async fn answer_some(
+    shared: &Shared,
+    session: &mut Session,
+    output: &mut ReplyWriter,
+    batch: &mut Batch,
+    len: usize,
+    started: Instant,
+) -> Result<Result<(), BatchError>, Disconnected> {
+    let steps = &batch.steps()[..len];
+    let may_inline = output.is_on() && inline_reads::are_possible(&*shared.host, session, steps);
+    if may_inline {
+        let socket = output.socket();
+        let pending = socket.out.len();
+        match inline_reads::answer_some(shared, session, &mut socket.out, steps, started).await {
+            Ok(0) => {}
+            Ok(answered) => {
+                batch.discard(answered);
+                let leased = (socket.out.len() - pending).checked_sub(OWN_BYTES);
+                let _lease = leased.map(|bytes| shared.reader.replies().lease(bytes));
+                return socket.flush_if_large().await.map(Ok);
+            }
+            Err(error) => return Ok(Err(error)),
+        }
+    }
+    let requests: Vec<Request> = commands(steps).cloned().collect();
+    let has_query = requests.iter().any(|request| request.spec.is_query());
+    let read = Box::pin(shared.reader.read_some(session, requests, may_inline));
+    let read = if has_query {
+        Box::pin(output.socket().while_connected(read)).await?
+    } else {
+        Some(read.await)
+    };
+    let replies = match read {
+        Some((_, Ok(replies))) => replies,
+        Some((_, Err(error))) => return Ok(Err(error)),
+        None => {
+            batch.discard(len);
+            return Ok(Ok(()));
+        }
+    };
+    let share = started.elapsed() / replies.len().max(1) as u32;
+    let failures = replies.iter().map(HeldReply::is_error);
+    shared
+        .stats
+        .count(session, commands(steps).zip(failures), share);
+    for reply in replies {
+        while let BatchStep::Reply(known) = batch.pop() {
+            output.put(&known, session.protocol());
+        }
+        output.send_held(session, reply).await?;
+    }
+    Ok(Ok(()))
+}
+
+/// Executes the reads of a transaction without writes on one view.
+pub(super) async fn read_transaction(
+    reader: &Reader,
+    session: &mut Session,
+    step: &BatchStep,
+) -> Result<Executed, BatchError> {
+    let requests: Vec<Request> = step.commands().cloned().collect();
+    let watched = step.watched().cloned().unwrap_or_default();
+    let claim = reader.pool.claim();
+    let mut replies = Vec::new();
+    if !requests.is_empty() || !watched.is_empty() {
+        replies = reader
+            .read_together(session, requests, watched, &claim)
+            .await
+            .1?;
+    }
+    Ok(Executed {
+        steps: 1,
+        replies,
+        claim: Some(claim),
+    })
+}

@@ -1,0 +1,158 @@
+//! Decides how many steps at the front of a batch execute together.
+
+use kvd_core::command::Flags;
+use kvd_core::level::STEPS_LEVEL;
+use kvd_core::pubsub::Message;
+
+use crate::node::ReadLevel;
+use crate::push::Topics;
+use crate::server::connection::batch::{BatchStep, commands};
+use crate::server::host::Host;
+use crate::server::request::Request;
+use crate::server::session::{Session, watched_bytes};
+
+/// The most reads in a proposal that cannot mark its steps. Below level 11 nothing else bounds the
+/// replies that the apply worker holds at once.
+const UNMARKED_READS_MAX: usize = 128;
+
+/// The first steps of a batch, with their number.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Segment {
+    /// Steps with a write, which become one command batch in the log.
+    Proposal(usize),
+    /// Reads in one database, and known replies. They share a view.
+    Reads(usize),
+    /// A local command, or a transaction without writes.
+    Single,
+}
+
+impl Segment {
+    pub(super) fn len(self) -> usize {
+        match self {
+            Segment::Proposal(len) | Segment::Reads(len) => len,
+            Segment::Single => 1,
+        }
+    }
+}
+
+/// What the proposals of one batch may hold.
+pub(super) struct ProposalRules<'a> {
+    /// Otherwise a proposal is one transaction, or writes and point reads in one database.
+    pub(super) marks_steps: bool,
+    has_local_reads: bool,
+    bytes_max: usize,
+    topics: &'a Topics,
+}
+
+impl<'a> ProposalRules<'a> {
+    pub(super) fn new(host: &'a dyn Host, session: &Session, steps: &[BatchStep]) -> Self {
+        // Such scripts add a reply to their command batch, so apply cannot cut it.
+        let has_author = session.tracker.author().is_some();
+        let adds_reply =
+            |request: &Request| (has_author || request.is_tracked) && request.runs_script();
+        ProposalRules {
+            marks_steps: host.feature_level() >= STEPS_LEVEL && !commands(steps).any(adds_reply),
+            has_local_reads: session.read_level() == ReadLevel::Local,
+            bytes_max: host.limits().group_bytes_max,
+            topics: &host.audience().topics,
+        }
+    }
+
+    /// The longest proposal that begins with the first step, if it has a write.
+    pub(super) fn proposal(&self, steps: &[BatchStep]) -> Option<Segment> {
+        let first = &steps[0];
+        let db = first.commands().next()?.db;
+        if steps.len() == 1 || !self.may_share(first) {
+            return first.writes().then_some(Segment::Proposal(1));
+        }
+        let watched = first.watched().into_iter().flatten();
+        let mut bytes = watched_bytes(watched.map(|((_, key), _)| key));
+        let mut reads = 0;
+        let mut len = 0;
+        for step in steps {
+            bytes += step.bytes();
+            // A command batch checks its watched keys before its first command.
+            let mut joins =
+                self.may_share(step) && step.watched().is_none() && bytes <= self.bytes_max;
+            if !self.marks_steps
+                && let BatchStep::Command(request) = step
+            {
+                joins &= request.db == db && reads < UNMARKED_READS_MAX;
+                reads += usize::from(request.spec.is_read());
+            }
+            if len > 0 && !joins {
+                break;
+            }
+            len += 1;
+            if step
+                .messages()
+                .any(|request| self.could_be_overtaken(request))
+            {
+                break;
+            }
+        }
+        steps[..len]
+            .iter()
+            .any(BatchStep::writes)
+            .then_some(Segment::Proposal(len))
+    }
+
+    /// Whether a step may be in a proposal with other steps.
+    fn may_share(&self, step: &BatchStep) -> bool {
+        match step {
+            BatchStep::Reply(_) => true,
+            BatchStep::Command(request) if !request.is_costly_read() => {
+                !request.spec.has(Flags::LOCAL)
+            }
+            _ if !self.marks_steps || step.runs_alone() => false,
+            _ if step.writes() => true,
+            _ => step
+                .commands()
+                .all(|request| !self.has_local_reads && has_counted_work(request)),
+        }
+    }
+
+    /// Whether a subscriber could see the keyspace events of later writes before this message. The
+    /// events leave at apply, and the message after it.
+    fn could_be_overtaken(&self, publish: &Request) -> bool {
+        let has_receivers = |shard| {
+            let message = Message {
+                shard,
+                channel: publish.args[1].to_vec().into(),
+                payload: Default::default(),
+            };
+            self.topics.receivers(&message) > 0
+        };
+        self.topics.hear_events() && (has_receivers(false) || has_receivers(true))
+    }
+}
+
+/// Whether every member can execute a read alike, and stop it when its work grows.
+fn has_counted_work(read: &Request) -> bool {
+    let spec = read.spec;
+    let names_keys = || spec.all_key_positions(&read.args.slices()).next().is_some();
+    !spec.has(Flags::LOCAL)
+        && !spec.has(Flags::INTERPRETED)
+        && !spec.is_query()
+        && (!read.is_costly_read() || names_keys())
+}
+
+/// The first steps, which execute outside the log.
+pub(super) fn unlogged(steps: &[BatchStep]) -> Segment {
+    let BatchStep::Command(first) = &steps[0] else {
+        return Segment::Single;
+    };
+    let joins = |step: &&BatchStep| match step {
+        BatchStep::Reply(_) => true,
+        BatchStep::Command(request) => {
+            request.spec.is_read() && request.db == first.db && !reads_alone(request)
+        }
+        _ => false,
+    };
+    Segment::Reads(steps.iter().take_while(joins).count().max(1))
+}
+
+/// A local read skips the read barrier, and a costly scan holds one of few permits.
+fn reads_alone(request: &Request) -> bool {
+    request.spec.has(Flags::LOCAL) || request.is_costly_read() && request.scans_keys()
+}

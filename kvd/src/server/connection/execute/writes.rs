@@ -1,0 +1,144 @@
+//! Proposes the reads and writes of a segment as one command batch.
+
+use std::sync::Arc;
+
+use smallvec::SmallVec;
+
+use super::answers::Executed;
+use super::segment::ProposalRules;
+use super::window::StepWindow;
+use crate::raft::steps::StepMark;
+use crate::server::connection::batch::BatchStep;
+use crate::server::host::internal;
+use crate::server::proposed::{BatchError, Extent};
+use crate::server::request::Request;
+use crate::server::session::{Session, Watched};
+use crate::server::writes::{Division, LoggedRequest, Writer};
+
+/// What one connection remembers between its proposals.
+pub(super) struct StepProposer {
+    writer: Arc<Writer>,
+    window: StepWindow,
+    /// The client uses PUBLISH, which the messages of its scripts must not overtake.
+    has_published: bool,
+    /// See [`ProposalRules::marks_steps`].
+    marks_steps: bool,
+    is_before_large_read: bool,
+}
+
+impl StepProposer {
+    pub(super) fn new(writer: Arc<Writer>) -> Self {
+        StepProposer {
+            writer,
+            window: StepWindow::new(),
+            has_published: false,
+            marks_steps: false,
+            is_before_large_read: false,
+        }
+    }
+
+    /// A batch without writes has no `rules`.
+    pub(super) fn begin_batch(&mut self, steps: &[BatchStep], rules: Option<&ProposalRules<'_>>) {
+        self.window.begin_batch();
+        self.has_published |= steps.iter().any(|step| step.messages().next().is_some());
+        self.marks_steps = rules.is_some_and(|rules| rules.marks_steps);
+    }
+
+    /// Whether apply has found the next step too large for the log.
+    pub(super) fn take_is_before_large_read(&mut self) -> bool {
+        std::mem::take(&mut self.is_before_large_read)
+    }
+
+    /// Proposes the first of `steps`, as many as are likely to fit into an entry.
+    pub(super) async fn propose(
+        &mut self,
+        session: &mut Session,
+        steps: &[BatchStep],
+        is_heavy: bool,
+    ) -> Result<Executed, BatchError> {
+        let (proposed, was_cut) = self.window.next(logged(steps).count());
+        let (requests, division) = self.mark(steps, proposed);
+        let unwatched = Watched::new();
+        let watched = steps[0].watched().unwrap_or(&unwatched);
+        let (extent, mut replies) = self
+            .writer
+            .propose(session, &requests, watched, division, is_heavy || was_cut)
+            .await?;
+        if extent == Extent::Whole {
+            // No request may be proposed twice, whatever a host has answered.
+            replies.resize_with(requests.len(), internal);
+        }
+        let executed = covered_steps(steps, replies.len());
+        self.window
+            .record(&extent, proposed, logged(&steps[..executed]).count());
+        self.is_before_large_read = extent == Extent::BeforeRead;
+        Ok(Executed {
+            steps: executed,
+            replies,
+            claim: None,
+        })
+    }
+
+    /// The requests of the first `count` logged steps. Plain pipelines and lone transactions need no
+    /// marks in the log.
+    fn mark<'s>(
+        &self,
+        steps: &'s [BatchStep],
+        count: usize,
+    ) -> (SmallVec<[LoggedRequest<'s>; 4]>, Division) {
+        let mut requests = SmallVec::<[LoggedRequest<'s>; 4]>::with_capacity(count);
+        let mut needs_marks = false;
+        for step in logged(steps).take(count) {
+            let mut mark = self.first_mark(step);
+            let is_transaction = matches!(step, BatchStep::Transaction(_));
+            needs_marks |= mark != StepMark::Begins || is_transaction && count > 1;
+            for request in step.commands() {
+                requests.push(LoggedRequest { request, mark });
+                needs_marks |= count > 1 && request.db != requests[0].request.db;
+                mark = StepMark::Continues;
+            }
+        }
+        assert!(
+            self.marks_steps || !needs_marks,
+            "the segment follows the rules"
+        );
+        let division = match count {
+            _ if needs_marks => Division::BetweenSteps,
+            1 => Division::Forbidden,
+            _ => Division::BetweenCommands,
+        };
+        (requests, division)
+    }
+
+    fn first_mark(&self, step: &BatchStep) -> StepMark {
+        if step.writes() {
+            if self.marks_steps && self.has_published && step.commands().any(Request::runs_script) {
+                return StepMark::BeginsReturningMessages;
+            }
+            return StepMark::Begins;
+        }
+        match step {
+            // A point read costs no more than the write of its value.
+            BatchStep::Command(request) if !request.is_costly_read() => StepMark::Begins,
+            _ => StepMark::BeginsBoundedRead,
+        }
+    }
+}
+
+fn logged(steps: &[BatchStep]) -> impl Iterator<Item = &BatchStep> {
+    steps.iter().filter(|step| step.has_commands())
+}
+
+/// The number of steps before the first whose commands have no replies.
+fn covered_steps(steps: &[BatchStep], mut replies: usize) -> usize {
+    for (position, step) in steps.iter().enumerate() {
+        match replies.checked_sub(step.commands().count()) {
+            Some(left) => replies = left,
+            None => {
+                assert_eq!(replies, 0, "apply cuts only between steps");
+                return position;
+            }
+        }
+    }
+    steps.len()
+}

@@ -1,0 +1,63 @@
+//! Takes the next request from a socket's input buffer.
+
+use bytes::{Buf as _, Bytes};
+use kvd_core::resp::{Parsed, Reply, RequestParser};
+
+use super::affinity::Affinity;
+use super::socket::Socket;
+use crate::server::request::{Args, Ranges};
+
+/// The item at the front of the input.
+pub(super) enum NextInput {
+    Args(Args),
+    /// No request to process here. Holds the number of missing bytes, or 0 if none are expected.
+    Incomplete(usize),
+    /// A protocol error, after which the connection closes.
+    Invalid(Reply),
+    Http,
+}
+
+/// `pending` counts the steps that are waiting in the batch.
+pub(super) fn next_input(
+    parser: &mut RequestParser,
+    socket: &mut Socket,
+    affinity: &mut Affinity,
+    pending: usize,
+) -> NextInput {
+    loop {
+        let input = &mut socket.input;
+        if input.is_empty() {
+            return NextInput::Incomplete(0);
+        }
+        let (consumed, ranges, inline) = match parser.parse(input) {
+            Parsed::Incomplete { needed } => {
+                if input.len() + needed > socket.query_bytes_max {
+                    socket.overflow();
+                    return NextInput::Incomplete(0);
+                }
+                let stays = affinity.admits(None, input.len(), 0);
+                return NextInput::Incomplete(if stays { needed } else { 0 });
+            }
+            Parsed::Nothing { consumed } => {
+                input.advance(consumed);
+                continue;
+            }
+            Parsed::Error(error) => return NextInput::Invalid(error.to_reply()),
+            Parsed::Command { args, consumed } => {
+                let inline = args.elsewhere().map(Bytes::copy_from_slice);
+                (consumed, args.ranges().collect::<Ranges>(), inline)
+            }
+        };
+        let name = ranges[0].start as usize..ranges[0].end as usize;
+        let name = &inline.as_deref().unwrap_or(input)[name];
+        // Cross-protocol scripting: the body of a browser's request must not run as commands.
+        if name.eq_ignore_ascii_case(b"post") || name.eq_ignore_ascii_case(b"host:") {
+            return NextInput::Http;
+        }
+        if !affinity.admits(Some(name), consumed, pending) {
+            return NextInput::Incomplete(0);
+        }
+        let taken = socket.take_request(consumed);
+        return NextInput::Args(Args::new(inline.unwrap_or(taken), ranges));
+    }
+}
