@@ -55,6 +55,7 @@ use crate::access::Access;
 pub use crate::compat::node::Parts;
 pub use crate::compat::settings::Settings;
 use crate::config::{Released, Values};
+use crate::env::BoxFuture;
 use crate::env::Watched as _;
 use crate::metrics::Metrics;
 use crate::metrics::shards::ShardsStatus;
@@ -170,6 +171,19 @@ impl Node {
             self.lifecycle.mark_used();
         }
         self.serving()?.proposer.propose(group).await
+    }
+
+    /// Queues clients' batches for the same entry, and returns their outcomes.
+    pub(crate) async fn submit_together(
+        &self,
+        groups: Vec<Group>,
+    ) -> Result<Vec<BoxFuture<'static, Result<AppliedBatch, Reply>>>, Reply> {
+        let services = self.serving()?;
+        for group in &groups {
+            services.levels.check_commands(group)?;
+        }
+        self.lifecycle.mark_used();
+        Ok(services.proposer.propose_together(groups).await)
     }
 
     /// Refuses the command `name` unless the cluster has feature level `level`.

@@ -178,6 +178,28 @@ impl AwaitedKeys {
         found
     }
 
+    /// The queues of a key that have waiters.
+    pub(crate) fn queues_of(&self, db: Db, key: &[u8]) -> Vec<Queue> {
+        let mut table = self.table.locked();
+        let Some(state) = table.key(db, key) else {
+            return Vec::new();
+        };
+        let queue = |interest: &Interest| Queue {
+            db,
+            key: Bytes::copy_from_slice(key),
+            interest: interest.clone(),
+        };
+        state.queues.keys().map(queue).collect()
+    }
+
+    /// Whether a key has waiters.
+    pub(crate) fn is_awaited(&self, db: Db, key: &[u8]) -> bool {
+        let mut table = self.table.locked();
+        table
+            .key(db, key)
+            .is_some_and(|state| !state.queues.is_empty())
+    }
+
     /// The oldest waiter of a queue that has a higher ticket than `after`.
     pub(crate) fn next_in(&self, queue: &Queue, after: u64) -> Option<Queued> {
         let mut table = self.table.locked();

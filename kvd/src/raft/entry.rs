@@ -156,6 +156,7 @@ impl GroupBuilder {
             grant: None,
             steps: None,
             is_heavy: false,
+            waits_for_leader: true,
             origin: 0,
             sequence: 0,
             precondition_count: self.precondition_count,
@@ -190,6 +191,8 @@ pub struct Group {
     pub(crate) steps: Option<StepMarks>,
     /// Apply has deferred it, or earlier commands of its client. Neither logged nor forwarded.
     pub(crate) is_heavy: bool,
+    /// Otherwise it is refused where it would be held. Neither logged nor forwarded.
+    pub(crate) waits_for_leader: bool,
     /// The node that a client gave the batch to; 0 for none.
     pub origin: NodeId,
     /// The batch's sequence number, unique within one run of the origin node.
@@ -351,6 +354,7 @@ impl Group {
             grant,
             steps,
             is_heavy: false,
+            waits_for_leader: true,
             origin,
             sequence,
             precondition_count,

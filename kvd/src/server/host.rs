@@ -11,7 +11,7 @@ use kvd_core::rdb::export;
 use kvd_core::resp::Reply;
 use kvd_core::storage;
 
-use super::proposed::Proposed;
+use super::proposed::{PendingProposal, Proposed};
 use super::settings::LiveSettings;
 use crate::access::Access;
 use crate::config::Values;
@@ -40,6 +40,9 @@ pub trait Host: Send + Sync + 'static {
 
     /// Proposes a command batch. It is held while there is no leader, and forwarded on a follower.
     async fn propose(&self, group: Group) -> Proposed;
+    /// Queues command batches in this order, for the same entry if they fit. Each has its own outcome.
+    async fn propose_together(&self, groups: Vec<Group>) -> Vec<PendingProposal>;
+
     /// A consistent view at the freshness of `level`. A local view includes at least entry `after`.
     async fn read(&self, level: ReadLevel, after: u64) -> Result<Reading, Reply>;
     /// Waits until `condition` holds. The error is the reply of a command that depends on it.
@@ -238,6 +241,10 @@ impl Host for Node {
 
     async fn propose(&self, group: Group) -> Proposed {
         Proposed::by(self, group).await
+    }
+
+    async fn propose_together(&self, groups: Vec<Group>) -> Vec<PendingProposal> {
+        Proposed::together_by(self, groups).await
     }
 
     async fn read(&self, level: ReadLevel, after: u64) -> Result<Reading, Reply> {

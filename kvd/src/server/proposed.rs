@@ -5,8 +5,9 @@ use kvd_core::command::slots::{is_misplaced, try_again};
 use kvd_core::resp::Reply;
 
 use super::host::internal;
+use crate::env::BoxFuture;
 use crate::node::{Node, Written};
-use crate::outcome;
+use crate::outcome::{self, Fate};
 use crate::push::ScriptReads;
 use crate::raft::apply::entries::outcome::{AppliedBatch, BatchOutcome, BatchShape};
 use crate::raft::entry::Group;
@@ -27,6 +28,9 @@ pub enum Proposed {
     /// The batch is not known to be in the log.
     Failed(BatchError),
 }
+
+/// The outcome of a queued batch. Dropping it withdraws the batch, unless that has left the queue.
+pub(crate) type PendingProposal = BoxFuture<'static, Proposed>;
 
 /// Which commands of a batch were executed.
 #[derive(Debug, PartialEq)]
@@ -60,6 +64,40 @@ impl Proposed {
         let commands = group.len();
         node.submit(group)
             .map(move |applied| Self::new(applied, commands))
+    }
+
+    pub(crate) async fn together_by(node: &Node, groups: Vec<Group>) -> Vec<PendingProposal> {
+        let lengths: Vec<usize> = groups.iter().map(Group::len).collect();
+        match node.submit_together(groups).await {
+            Ok(outcomes) => outcomes
+                .into_iter()
+                .zip(lengths)
+                .map(|(outcome, commands)| {
+                    outcome
+                        .map(move |applied| Self::new(applied, commands))
+                        .boxed()
+                })
+                .collect(),
+            Err(error) => lengths
+                .iter()
+                .map(|_| Proposed::Failed(error.clone().into()).into_pending())
+                .collect(),
+        }
+    }
+
+    pub(crate) fn into_pending(self) -> PendingProposal {
+        Box::pin(std::future::ready(self))
+    }
+
+    /// Whether the batch is certain to stay out of the log.
+    pub(super) fn is_refused(&self) -> bool {
+        match self {
+            Proposed::Failed(BatchError::Other(error)) => {
+                outcome::fate(error) == Some(Fate::NotDone)
+            }
+            Proposed::Failed(_) => true,
+            Proposed::Executed { .. } | Proposed::Skipped { .. } => false,
+        }
     }
 
     /// Hands `group` to a host that answers in the released form.

@@ -3,12 +3,11 @@
 use std::sync::Arc;
 
 use derive_new::new;
-use kvd_core::command::{self};
 use kvd_core::keyspace::Db;
 use kvd_core::level::{DATA_TYPES_LEVEL, DOCUMENTS_LEVEL};
 use kvd_core::resp::Reply;
 
-use super::blocked::BlockedClients;
+use super::blocked::{BlockedClients, Handover};
 use super::host::Host;
 use super::large_writes::{LARGE_BYTES, LargeWrites};
 use super::proposed::{BatchError, Extent, Proposed};
@@ -84,7 +83,11 @@ impl Writer {
             group.set_divisible();
         }
         let commands = group.len();
-        let proposed = self.host.propose(group).await;
+        let mut handover = Handover::of(&self.blocked, requests(logged));
+        let proposed = match &mut handover {
+            Some(handover) => Box::pin(handover.propose(group)).await,
+            None => self.host.propose(group).await,
+        };
         if room.take().is_some() {
             self.large
                 .record(matches!(proposed, Proposed::Executed { .. }));
@@ -107,26 +110,11 @@ impl Writer {
                 (0..commands).map(|position| selects.binary_search(&position).is_ok());
             replies.retain(|_| is_select.next() == Some(false));
         }
-        // As in Redis, the clients that a write unblocks come before the writer's next command.
-        if self.blocked.awaited().any() && self.signal_written(requests(logged)) {
-            Box::pin(self.blocked.yield_to_waiters()).await;
+        // A client may have begun to wait meanwhile.
+        if let Some(handover) = handover.or_else(|| Handover::of(&self.blocked, requests(logged))) {
+            Box::pin(handover.yield_to_waiters(session.last_write())).await;
         }
         Ok((extent, replies))
-    }
-
-    /// Returns whether a client waits for a key that these requests have written. A follower may
-    /// not have applied them yet, so this cannot rely on the signals of the apply worker.
-    fn signal_written<'r>(&self, requests: impl Iterator<Item = &'r Request>) -> bool {
-        let mut awaited = false;
-        for request in requests.filter(|request| request.spec.is_write()) {
-            let args = request.args.slices();
-            let (spec, args) = command::unwrapped(request.spec, &args);
-            awaited |= self
-                .blocked
-                .awaited()
-                .signal(spec.keys_of(args).map(|key| (request.db, key)));
-        }
-        awaited
     }
 }
 

@@ -219,21 +219,44 @@ impl Blocking {
                     step => return Ok(step),
                 }
             }
-            Form::GroupRead(_) => {
-                stream::deliverable(&args, view)? > 0 || stream::is_unseen(&args, view)?
-            }
-            Form::Pop(_) | Form::MultiPop(_) | Form::Move => {
-                let mut found = self.keys().iter().map(|key| view.exists(key));
-                found
-                    .find(|exists| !matches!(exists, Ok(false)))
-                    .unwrap_or(Ok(false))?
-            }
+            Form::GroupRead(_) => self.is_promising(view)? || stream::is_unseen(&args, view)?,
+            Form::Pop(_) | Form::MultiPop(_) | Form::Move => self.is_promising(view)?,
         };
         Ok(if is_useful {
             self.attempt(&self.args)
         } else {
             Step::Wait
         })
+    }
+
+    /// Whether a view, which may be stale, has something that this command would take.
+    pub fn is_promising(&self, view: &View<'_>) -> Result<bool, Failure> {
+        match self.form {
+            Form::Read => Ok(false),
+            Form::GroupRead(_) => Ok(stream::deliverable(&slices(&self.args), view)? > 0),
+            Form::Pop(_) | Form::MultiPop(_) | Form::Move => {
+                for key in self.keys() {
+                    if view.exists(key)? {
+                        return Ok(true);
+                    }
+                }
+                Ok(false)
+            }
+        }
+    }
+
+    /// The attempt on all its keys.
+    pub fn whole_attempt(&self) -> Vec<Bytes> {
+        [&self.once[..], &self.args].concat()
+    }
+
+    /// The attempt to put behind a write to the key at `position` of its [`queues`](Self::queues).
+    pub fn attempt_after_write(&self, position: usize) -> Vec<Bytes> {
+        // The write may also fill a key that the client prefers.
+        if self.kind() != Kind::Stream && self.spec.is_cheap(self.args.len()) {
+            return self.whole_attempt();
+        }
+        [&self.once[..], &self.narrowed(self.keys.start + position)].concat()
     }
 
     /// Whether nothing is left for the queue at `position` of its [`queues`](Self::queues). A failure

@@ -85,10 +85,11 @@ impl Proposer {
         let _fetched = self.fetch(&groups).await;
         let shares_response =
             groups.len() > 1 && self.core.feature_level() >= CHECKED_FORWARD_LEVEL;
+        let mut jobs = Vec::with_capacity(groups.len());
         let queue = |group: Group| {
             let commands = group.len().max(1);
             let (job, outcome) = Job::new(group, Duration::ZERO);
-            self.push(Job {
+            jobs.push(Job {
                 term: Some(term),
                 shares_response,
                 ..job
@@ -96,6 +97,7 @@ impl Proposer {
             (outcome, commands)
         };
         let waits: Vec<_> = groups.into_iter().map(queue).collect();
+        self.push_all(jobs);
         let mut written = Vec::with_capacity(waits.len());
         let (mut refused, mut unknown) = (false, false);
         // On the wire, index 0 marks a batch that is not in the log; see `outcomes`.

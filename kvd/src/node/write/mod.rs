@@ -54,6 +54,7 @@ use super::peer::publish::Publisher;
 use super::setup::NodeMetrics;
 use super::time::Timekeeper;
 use crate::access::Access;
+use crate::env::BoxFuture;
 use crate::raft::apply::entries::batch::resets_time;
 use crate::raft::apply::entries::outcome::{AppliedBatch, EntryOutcome};
 use crate::raft::apply::fetch::starts_with_blocking;
@@ -237,7 +238,47 @@ impl Proposer {
     /// Proposes a client's batch and waits for its outcome, for a bounded time.
     pub(super) async fn propose(self: &Arc<Self>, group: Group) -> Result<AppliedBatch, Reply> {
         let _fetched = self.fetch(std::slice::from_ref(&group)).await;
-        let (job, outcome) = Job::new(group, self.core.settings.hold);
+        let (job, outcome) = self.client_job(group);
+        if let Some(job) = self.unless_sent_alone(job) {
+            self.push(job);
+        }
+        self.wait_for(outcome).await
+    }
+
+    /// Queues batches in one step, so that they share an entry if they fit. Dropping the outcome of
+    /// one withdraws it, unless it has left the queue.
+    pub(super) async fn propose_together(
+        self: &Arc<Self>,
+        groups: Vec<Group>,
+    ) -> Vec<BoxFuture<'static, Result<AppliedBatch, Reply>>> {
+        let mut fetched = self.fetch(&groups[..1]).await;
+        let mut jobs = Vec::new();
+        let mut outcomes = Vec::<BoxFuture<'static, _>>::new();
+        for group in groups {
+            let (job, outcome) = self.client_job(group);
+            jobs.extend(self.unless_sent_alone(job));
+            let this = self.clone();
+            let pinned = std::mem::take(&mut fetched);
+            outcomes.push(Box::pin(async move {
+                let _pinned = pinned;
+                this.wait_for(outcome).await
+            }));
+        }
+        self.push_all(jobs);
+        outcomes
+    }
+
+    fn client_job(&self, group: Group) -> (Job, oneshot::Receiver<Outcome>) {
+        let hold = if group.waits_for_leader {
+            self.core.settings.hold
+        } else {
+            Duration::ZERO
+        };
+        Job::new(group, hold)
+    }
+
+    /// Returns the job if it belongs in the queue.
+    fn unless_sent_alone(self: &Arc<Self>, job: Job) -> Option<Job> {
         // The queue's task may be blocked with the Raft thread. A heavy batch may wait long on the
         // leader, so it must not hold a permit or a response that light ones need.
         let goes_alone =
@@ -245,9 +286,13 @@ impl Proposer {
         match goes_alone.then(|| self.core.leadership()) {
             Some(Leadership::Other { term, id, member }) => {
                 env::spawn(self.forward_alone(Arc::new(Leader { term, id, member }), job));
+                None
             }
-            _ => self.push(job),
+            _ => Some(job),
         }
+    }
+
+    async fn wait_for(&self, outcome: oneshot::Receiver<Outcome>) -> Result<AppliedBatch, Reply> {
         match outcome.await {
             Ok(Outcome::Rejected(error)) => Err(error),
             Ok(Outcome::Done(applied)) => Ok(applied),

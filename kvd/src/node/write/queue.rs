@@ -14,10 +14,14 @@ use crate::raft::apply::entries::outcome::{AppliedBatch, BatchOutcome};
 
 impl Proposer {
     pub(super) fn push(&self, job: Job) {
+        self.push_all([job]);
+    }
+
+    pub(super) fn push_all(&self, jobs: impl IntoIterator<Item = Job>) {
         let waiting = {
             let mut queue = self.queue.locked();
             drop_given_up(&mut queue);
-            queue.push_back(job);
+            queue.extend(jobs);
             queue.len()
         };
         self.lingering.pushed(waiting);

@@ -1,37 +1,63 @@
 //! Serves blocked clients in rounds, for as long as there are any.
 //!
-//! A round takes one linearizable view for all signalled keys, and proposes attempts for their oldest
-//! waiters, no more than the keys can serve. The attempts are queued together, so they share log
-//! entries. One that loses to another node keeps its place.
+//! A round takes one view for all signalled keys, and proposes attempts for their oldest waiters, no
+//! more than the keys can serve. The attempts are queued together, so they share log entries. One
+//! that loses to another node keeps its place.
+//!
+//! An attempt is linearizable by itself, so a local view is enough to start one. Any other outcome is
+//! decided after a read barrier. The next round waits for neither the attempts nor that barrier.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::join_all;
+use bytes::Bytes;
+use futures_util::FutureExt as _;
+use futures_util::future::{Shared, join, join_all};
 use kvd_core::command::data::blocking::{Step, Supplies};
 use kvd_core::command::data::wait_queue::Queue;
 use kvd_core::lock::Locked as _;
+use tokio::sync::{Mutex, mpsc};
+use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep_until};
 
+use super::attempt::WaiterAttempt;
 use super::plan::Heads;
 use super::timers::Timers;
+use super::waiter::AttemptBasis;
 use super::{BlockedClients, Served, Waiter};
-use crate::env;
+use crate::env::{self, BoxFuture};
 use crate::node::{ReadLevel, Reading};
-use crate::push::Queued;
 use crate::raft::entry::Group;
 use crate::server::proposed::BatchError;
 
 /// How often the node checks that it still has a leader, without which no signal would come.
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The most rounds that a command yields to, when BLMOVE passes an element from waiter to waiter.
-const CHAIN_ROUNDS_MAX: usize = 4;
+/// The end of a round, with whether it may have left something for other waiters.
+pub(super) type RunningRound = Shared<BoxFuture<'static, bool>>;
 
-/// An attempt to propose, or an outcome that needs none.
-type Decision = (Arc<Waiter>, Result<Group, Served>);
+/// The request of an attempt, or an outcome that needs none.
+type Decision = (Arc<Waiter>, Result<Vec<Bytes>, Served>);
+
+/// What the rounds of one dispatcher share.
+struct Rounds {
+    blocked: Arc<BlockedClients>,
+    /// Held from a plan until its attempts have begun, so that no share is given out twice.
+    planning: Mutex<()>,
+    /// See [`Supplies::due`].
+    due: mpsc::UnboundedSender<(Queue, Duration)>,
+}
 
 pub(super) async fn run(blocked: Arc<BlockedClients>) {
+    let (due, mut new_timers) = mpsc::unbounded_channel();
+    let rounds = Arc::new(Rounds {
+        blocked: blocked.clone(),
+        planning: Mutex::default(),
+        due,
+    });
+    let mut running: Vec<RunningRound> = Vec::new();
+    let mut probe: Option<JoinHandle<()>> = None;
     let mut probe_at = Instant::now() + PROBE_INTERVAL;
     let mut timers = Timers::default();
     loop {
@@ -42,18 +68,23 @@ pub(super) async fn run(blocked: Arc<BlockedClients>) {
                 if Instant::now() < probe_at {
                     continue;
                 }
-                if retire(&blocked) {
-                    return;
+                if probe.as_ref().is_none_or(JoinHandle::is_finished) {
+                    if retire(&blocked) {
+                        return;
+                    }
+                    let blocked = blocked.clone();
+                    probe = Some(env::spawn(async move { drop(read_or_release(&blocked).await) }));
                 }
-                drop(read_or_release(&blocked).await);
                 probe_at = Instant::now() + PROBE_INTERVAL;
             }
+            Some((queue, after)) = new_timers.recv() => timers.set(queue, after),
             () = blocked.awaited().wake.notified() => {
-                let _yielding = std::mem::take(&mut blocked.state.locked().yielding);
-                for _ in 0..CHAIN_ROUNDS_MAX {
-                    if !round(&blocked, &mut timers).await {
-                        break;
-                    }
+                let yielding = std::mem::take(&mut blocked.state.locked().yielding);
+                // Before the signals are taken, so that the new round has those of the ended ones.
+                running.retain(|round| round.clone().now_or_never().is_none());
+                running.extend(rounds.start().await);
+                for command in yielding {
+                    drop(command.send(running.clone()));
                 }
             }
         }
@@ -87,60 +118,142 @@ async fn read_or_release(blocked: &BlockedClients) -> Option<Reading> {
     None
 }
 
-/// Returns whether it has left something for other waiters.
-async fn round(blocked: &Arc<BlockedClients>, timers: &mut Timers) -> bool {
-    let (signalled, mut heads) = (blocked.awaited().take_signalled(), Heads::default());
-    // A client that blocks from here on is left out, and signals again the changes that it has missed.
-    blocked.state.locked().round += 1;
-    for queue in signalled {
-        let head = next_in(blocked, &queue, 0);
-        heads.push(queue, head);
-    }
-    if heads.is_empty() {
-        return false;
-    }
-    blocked.clients.pause.over(true).await;
-    let Some(reading) = read_or_release(blocked).await else {
-        return false;
-    };
-    let planner = blocked.clone();
-    let (decisions, supplies) = env::blocking(&*blocked.env.workers, move || {
-        plan(&planner, &reading, heads)
-    })
-    .await
-    .unwrap_or_default();
-    for (queue, after) in supplies.due {
-        timers.set(queue, after);
-    }
-    let decisions = decisions
-        .into_iter()
-        .map(|decision| serve(blocked, decision));
-    join_all(decisions).await.contains(&true)
-}
-
-/// The oldest waiter after a ticket that this round may serve.
-fn next_in(
-    blocked: &BlockedClients,
-    queue: &Queue,
-    mut after: u64,
-) -> Option<(Queued, Arc<Waiter>)> {
-    loop {
-        let queued = blocked.awaited().next_in(queue, after)?;
-        let state = blocked.state.locked();
-        if let Some(Some(place)) = state.places.get(&queued.ticket)
-            && place.blocked_in_round < state.round
-            && place.waiter.is_waiting()
-        {
-            return Some((queued, place.waiter.clone()));
+impl Rounds {
+    /// Starts a round for the signalled queues. `None` if it has ended already.
+    async fn start(self: &Arc<Self>) -> Option<RunningRound> {
+        let blocked = &self.blocked;
+        let mut signalled = blocked.awaited().take_signalled();
+        // A client that blocks from here on is left out, and signals again the changes that it has missed.
+        let round = {
+            let mut state = blocked.state.locked();
+            state.round += 1;
+            state.round
+        };
+        signalled.retain(|queue| blocked.next_in(queue, 0, round).is_some());
+        if signalled.is_empty() {
+            return None;
         }
-        after = queued.ticket;
+        blocked.clients.pause.over(true).await;
+        let may_skip_barrier = blocked.may_skip_barrier();
+        let (mut local, mut confirmed): (BTreeSet<Queue>, BTreeSet<Queue>) = signalled
+            .into_iter()
+            .partition(|queue| may_skip_barrier && queue.interest.takes());
+        let mut attempts = Vec::new();
+        if !local.is_empty() {
+            let _planning = self.planning.lock().await;
+            let after = blocked.state.locked().applied_index;
+            let begun = match blocked.host.read(ReadLevel::Local, after).await {
+                Ok(reading) => self.begin_unconfirmed(self.plan(reading, &local, round).await),
+                Err(_) => None,
+            };
+            match begun {
+                Some(begun) => attempts = begun,
+                None => confirmed.append(&mut local),
+            }
+        }
+        if attempts.is_empty() && confirmed.is_empty() {
+            return None;
+        }
+        let rounds = self.clone();
+        let task = env::spawn(async move {
+            let (first, second) = join(
+                rounds.propose(attempts),
+                rounds.serve_confirmed(confirmed, round),
+            )
+            .await;
+            first || second
+        });
+        Some(task.map(|ended| ended.unwrap_or(false)).boxed().shared())
+    }
+
+    /// Begins the attempts of a local view. `None` if one of the decisions needs a barrier. All then
+    /// wait for it, which keeps the waiters in order.
+    fn begin_unconfirmed(&self, decisions: Vec<Decision>) -> Option<Vec<(WaiterAttempt, Group)>> {
+        let mut batches = Vec::new();
+        for (waiter, decision) in decisions {
+            let grant = (waiter.recheck)()
+                .ok()
+                .filter(|_| !waiter.needs_barrier())?;
+            batches.push((waiter.unconfirmed_batch(&decision.ok()?, grant), waiter));
+        }
+        let begin = |(batch, waiter)| {
+            Some((
+                WaiterAttempt::begin(&self.blocked, &waiter, AttemptBasis::LocalView)?,
+                batch,
+            ))
+        };
+        Some(batches.into_iter().filter_map(begin).collect())
+    }
+
+    /// Serves queues by a linearizable view. Returns whether it may have left something.
+    async fn serve_confirmed(&self, queues: BTreeSet<Queue>, round: u64) -> bool {
+        if queues.is_empty() {
+            return false;
+        }
+        let Some(reading) = read_or_release(&self.blocked).await else {
+            return false;
+        };
+        let planning = self.planning.lock().await;
+        let mut attempts = Vec::new();
+        let mut has_unused_share = false;
+        for (waiter, decision) in self.plan(reading, &queues, round).await {
+            match ((waiter.recheck)(), decision) {
+                (Err(denied), _) => {
+                    waiter.end_if_idle(denied.into());
+                    has_unused_share |= !waiter.has_share()
+                        && self
+                            .blocked
+                            .awaited()
+                            .signal_queues(waiter.queues(), u64::MAX);
+                }
+                (Ok(_), Err(served)) => waiter.end_if_idle(served),
+                (Ok(_), Ok(args)) => {
+                    let attempt =
+                        WaiterAttempt::begin(&self.blocked, &waiter, AttemptBasis::Barrier);
+                    attempts.extend(attempt.map(|attempt| (attempt, waiter.batch(&args))));
+                }
+            }
+        }
+        drop(planning);
+        self.propose(attempts).await || has_unused_share
+    }
+
+    /// Returns whether the attempts may have left something.
+    async fn propose(&self, attempts: Vec<(WaiterAttempt, Group)>) -> bool {
+        let host = &self.blocked.host;
+        let finished = attempts
+            .into_iter()
+            .map(|(attempt, batch)| attempt.finish(host.propose(batch)));
+        join_all(finished).await.contains(&true)
+    }
+
+    async fn plan(&self, reading: Reading, queues: &BTreeSet<Queue>, round: u64) -> Vec<Decision> {
+        let mut heads = Heads::default();
+        for queue in queues {
+            heads.push(queue.clone(), self.blocked.next_in(queue, 0, round));
+        }
+        let blocked = self.blocked.clone();
+        let planned = env::blocking(&*self.blocked.env.workers, move || {
+            decide(&blocked, &reading, heads, round)
+        });
+        let (decisions, supplies) = planned.await.unwrap_or_default();
+        for timer in supplies.due {
+            // The dispatcher ends only when no client waits.
+            drop(self.due.send(timer));
+        }
+        decisions
     }
 }
 
-fn plan(blocked: &BlockedClients, reading: &Reading, heads: Heads) -> (Vec<Decision>, Supplies) {
+fn decide(
+    blocked: &BlockedClients,
+    reading: &Reading,
+    heads: Heads,
+    round: u64,
+) -> (Vec<Decision>, Supplies) {
     let redis = blocked.host.reported_redis(&blocked.settings);
     let (mut decisions, mut supplies) = (Vec::new(), Supplies::reporting(redis));
-    let next = |queue: &Queue, after| next_in(blocked, queue, after);
+    let next = |queue: &Queue, after| blocked.next_in(queue, after, round);
     let ownership = match blocked.routing.any().then(|| reading.ownership()) {
         Some(Err(failure)) => {
             blocked.failed_step(failure.into());
@@ -154,32 +267,10 @@ fn plan(blocked: &BlockedClients, reading: &Reading, heads: Heads) -> (Vec<Decis
                 Some(Step::Wait) => continue,
                 Some(Step::Reply(reply)) => Err(reply.into()),
                 Some(Step::Attempt(args)) if waiter.command.is_read() => Err(Served::Read(args)),
-                Some(Step::Attempt(args)) => Ok(waiter.batch(&args)),
+                Some(Step::Attempt(args)) => Ok(args),
                 None => Err(Served::Misplaced),
             };
         decisions.push((waiter, decision));
     }
     (decisions, supplies)
-}
-
-/// Returns whether it has left something for other waiters.
-async fn serve(blocked: &BlockedClients, (waiter, decision): Decision) -> bool {
-    let took = match ((waiter.recheck)(), decision) {
-        (Err(denied), _) => {
-            waiter.end(denied.into()).await;
-            false
-        }
-        (Ok(()), Ok(batch)) => waiter.attempt(&*blocked.host, batch).await,
-        (Ok(()), Err(served)) => {
-            waiter.end(served).await;
-            return false;
-        }
-    };
-    // An unused share causes no change that would signal the key. ONCE uses none for a stored reply.
-    let unused = (!took || waiter.command.is_once())
-        && blocked.awaited().signal_queues(waiter.queues(), u64::MAX);
-    unused
-        | blocked
-            .awaited()
-            .signal(waiter.command.destination().map(|key| (waiter.db, key)))
 }

@@ -2,9 +2,12 @@
 //!
 //! Waiters are not replicated: the log holds only attempts, which never wait. A connection takes a
 //! [`Ticket`], reads its keys, and waits if they have nothing. Applied changes signal the keys, and
-//! the `dispatcher` serves the oldest waiters.
+//! the `dispatcher` serves the oldest waiters. A write on this node takes their attempts along; see
+//! `handover`.
 
+mod attempt;
 mod dispatcher;
+mod handover;
 mod plan;
 mod timers;
 mod waiter;
@@ -15,22 +18,30 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use derive_new::new;
+use futures_util::future::join_all;
 use kvd_core::command::Failure;
 use kvd_core::command::data::blocking::Step;
+use kvd_core::command::data::wait_queue::Queue;
 use kvd_core::keyspace::Db;
+use kvd_core::level::STEPS_LEVEL;
 use kvd_core::lock::Locked as _;
 use tokio::sync::oneshot;
 
+use self::dispatcher::RunningRound;
+pub(super) use self::handover::Handover;
 pub(super) use self::waiter::{Recheck, Served, Waiter};
 use super::clients::Clients;
 use super::host::Host;
 use super::settings::LiveSettings;
 use crate::env::{self, Env};
-use crate::push::AwaitedKeys;
+use crate::push::{AwaitedKeys, Queued};
 use crate::routing::Routing;
 
 /// The longest that a command yields to waiters. It matters during a failover or CLIENT PAUSE.
 const YIELD_TIME_MAX: Duration = Duration::from_secs(1);
+
+/// The most rounds that a command yields to, when BLMOVE passes an element from waiter to waiter.
+const CHAIN_ROUNDS_MAX: usize = 4;
 
 #[derive(new)]
 pub(crate) struct BlockedClients {
@@ -48,19 +59,57 @@ impl BlockedClients {
         self.host.audience().awaited()
     }
 
+    /// Whether an attempt may enter the log without a read barrier before it. The barrier is also what
+    /// reports a hung disk and a fenced shard.
+    pub(super) fn may_skip_barrier(&self) -> bool {
+        self.host.feature_level() >= STEPS_LEVEL
+            && self.host.hang().is_none()
+            && self
+                .routing
+                .shared()
+                .is_none_or(|table| table.fence.is_none())
+    }
+
+    /// The leader has applied this entry, so the next local view must have it.
+    fn note_applied(&self, index: Option<u64>) {
+        let mut state = self.state.locked();
+        state.applied_index = state.applied_index.max(index.unwrap_or(0));
+    }
+
+    /// The oldest waiter after a ticket that has a share in `round`.
+    fn next_in(&self, queue: &Queue, mut after: u64, round: u64) -> Option<(Queued, Arc<Waiter>)> {
+        loop {
+            let queued = self.awaited().next_in(queue, after)?;
+            let state = self.state.locked();
+            if let Some(Some(place)) = state.places.get(&queued.ticket)
+                && place.blocked_in_round < round
+                && place.waiter.has_share()
+            {
+                return Some((queued, place.waiter.clone()));
+            }
+            after = queued.ticket;
+        }
+    }
+
     /// Waits until the waiters of the keys signalled so far have been served.
-    pub(super) async fn yield_to_waiters(&self) {
-        let (done, round) = oneshot::channel();
-        {
-            let mut state = self.state.locked();
-            if !state.has_dispatcher {
+    async fn yield_to_waiters(&self) {
+        for _ in 0..CHAIN_ROUNDS_MAX {
+            let (sender, rounds) = oneshot::channel();
+            {
+                let mut state = self.state.locked();
+                if !state.has_dispatcher {
+                    return;
+                }
+                state.yielding.push(sender);
+            }
+            self.awaited().wake.notify_one();
+            if !join_all(rounds.await.unwrap_or_default())
+                .await
+                .contains(&true)
+            {
                 return;
             }
-            state.yielding.push(done);
         }
-        self.awaited().wake.notify_one();
-        // Only fairness depends on this wait.
-        let _ = tokio::time::timeout(YIELD_TIME_MAX, round).await;
     }
 
     /// Turns a failure into the step that reports it.
@@ -79,8 +128,10 @@ struct Places {
     places: BTreeMap<u64, Option<Place>>,
     /// The number of the dispatcher's latest round.
     round: u64,
-    /// Commands that continue when the next round drops these.
-    yielding: Vec<oneshot::Sender<()>>,
+    /// See [`BlockedClients::note_applied`].
+    applied_index: u64,
+    /// Commands that wait for the next round, and for those that are still running then.
+    yielding: Vec<oneshot::Sender<Vec<RunningRound>>>,
     has_dispatcher: bool,
 }
 
@@ -117,11 +168,17 @@ impl Ticket {
         }
     }
 
+    /// Whether no client waits in any of these queues.
+    pub(super) fn is_first_in(&self, mut queues: impl Iterator<Item = Queue>) -> bool {
+        queues.all(|queue| self.blocked.next_in(&queue, 0, u64::MAX).is_none())
+    }
+
     /// Lets clients that are already in the same queues go first.
     pub(super) async fn yield_to_older(&self, waiter: &Waiter) {
         let awaited = self.blocked.awaited();
         if awaited.signal_queues(waiter.queues(), self.number) {
-            self.blocked.yield_to_waiters().await;
+            // Only fairness depends on this wait.
+            let _ = tokio::time::timeout(YIELD_TIME_MAX, self.blocked.yield_to_waiters()).await;
         }
     }
 

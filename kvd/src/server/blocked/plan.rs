@@ -26,10 +26,6 @@ impl Heads {
         }
     }
 
-    pub(super) fn is_empty(&self) -> bool {
-        self.0.is_empty()
-    }
-
     /// The steps of the waiters that may be served, oldest first. `next_in` finds the waiter that
     /// follows a ticket in a queue. A waiter whose slot has left gets no step.
     pub(super) fn plan(
@@ -94,7 +90,7 @@ mod tests {
                 None,
                 Db::FIRST,
                 None,
-                Box::new(|| Ok(())),
+                Box::new(|| Ok(None)),
             ));
             awaited.enqueue(waiters.len() as u64 + 1, waiter.queues(), since);
             waiters.push(waiter);

@@ -1,19 +1,21 @@
 //! One blocked client, shared by its connection and the dispatcher.
 
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::SeqCst;
+
 use bytes::Bytes;
 use derive_new::new;
-use kvd_core::command::data::blocking::{Blocking, came_too_late};
+use kvd_core::command::data::blocking::Blocking;
 use kvd_core::command::data::wait_queue::Queue;
 use kvd_core::keyspace::{Db, SlotUse};
 use kvd_core::resp::Reply;
 use tokio::sync::watch;
 
 use crate::raft::entry::{Group, GroupBuilder, Rule};
-use crate::server::host::Host;
 use crate::server::proposed::{BatchError, Proposed};
 
-/// Checks a waiter's permissions against the node's current users.
-pub(crate) type Recheck = Box<dyn Fn() -> Result<(), Reply> + Send + Sync>;
+/// Checks a waiter's permissions against the node's current users, and returns its grant.
+pub(crate) type Recheck = Box<dyn Fn() -> Result<Option<u64>, Reply> + Send + Sync>;
 
 #[derive(new)]
 pub(crate) struct Waiter {
@@ -26,6 +28,8 @@ pub(crate) struct Waiter {
     pub(super) recheck: Recheck,
     #[new(value = "watch::Sender::new(State::Waiting)")]
     state: watch::Sender<State>,
+    #[new(default)]
+    was_refused: AtomicBool,
 }
 
 /// How a blocking command's attempt or wait has ended.
@@ -69,18 +73,39 @@ impl From<Proposed> for Served {
     }
 }
 
+/// Why an attempt is expected to take something.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum AttemptBasis {
+    /// A view after a read barrier has it.
+    Barrier,
+    /// This node's view has it, which may be stale.
+    LocalView,
+    /// The batch before the attempt is likely to add it.
+    Write,
+}
+
 enum State {
     Waiting,
     /// An attempt is proposed, and only its outcome may end the wait.
-    Attempting,
+    Attempting(AttemptBasis),
     Done(Served),
     Gone,
 }
 
 impl Waiter {
+    /// Whether it has a share of what a view shows: it waits, or an attempt is on its way for that.
     #[expect(clippy::disallowed_methods, reason = "the guard ends here")]
-    pub(super) fn is_waiting(&self) -> bool {
-        matches!(*self.state.borrow(), State::Waiting)
+    pub(super) fn has_share(&self) -> bool {
+        match *self.state.borrow() {
+            State::Waiting => true,
+            State::Attempting(basis) => basis != AttemptBasis::Write,
+            State::Done(_) | State::Gone => false,
+        }
+    }
+
+    /// Whether its last attempt was refused. Only a barrier shows whether the cause has passed.
+    pub(super) fn needs_barrier(&self) -> bool {
+        self.was_refused.load(SeqCst)
     }
 
     pub(super) fn queues(&self) -> impl Iterator<Item = Queue> {
@@ -108,7 +133,7 @@ impl Waiter {
     /// Ends the wait with `served`, unless an attempt in flight succeeds.
     pub(crate) async fn end(&self, served: Served) {
         loop {
-            self.until(|state| !matches!(state, State::Attempting))
+            self.until(|state| !matches!(state, State::Attempting(_)))
                 .await;
             self.stop_waiting(State::Done(served.clone()));
             #[expect(clippy::disallowed_methods, reason = "the guard ends here")]
@@ -131,34 +156,37 @@ impl Waiter {
         batch
     }
 
-    /// Proposes an attempt if the client still waits. Returns whether it took something.
-    pub(super) async fn attempt(&self, host: &dyn Host, batch: Group) -> bool {
-        if !self.stop_waiting(State::Attempting) {
-            return false;
-        }
-        let proposed = tokio::select! {
-            biased;
-            // The proposer skips a dropped proposal that it has not appended or forwarded yet.
-            () = self.until(|state| matches!(state, State::Gone)) => return false,
-            proposed = host.propose(batch) => proposed,
-        };
-        // As in Redis, a slow script does not end a wait. The proposer paces the next attempts.
-        let is_busy = matches!(proposed, Proposed::Failed(BatchError::Busy(_)));
-        let served = Served::from(proposed);
-        let (lost, failed) = match &served {
-            Served::Reply(reply, _) => (is_busy || came_too_late(reply), reply.is_error()),
-            Served::Misplaced | Served::Read(_) => (true, false),
-        };
+    /// An attempt without a barrier before it. The leader checks the user in its place, and the
+    /// client does not wait for an election with an attempt in flight.
+    pub(crate) fn unconfirmed_batch(&self, args: &[Bytes], grant: Option<u64>) -> Group {
+        let mut batch = self.batch(args);
+        batch.grant = grant;
+        batch.waits_for_leader = false;
+        batch
+    }
+
+    /// Ends the wait, unless an attempt is in flight.
+    pub(super) fn end_if_idle(&self, served: Served) {
+        self.stop_waiting(State::Done(served));
+    }
+
+    /// Returns false if the client no longer waits, or has another attempt.
+    pub(super) fn begin_attempt(&self, basis: AttemptBasis) -> bool {
+        self.stop_waiting(State::Attempting(basis))
+    }
+
+    /// Without `served`, the client waits again.
+    pub(super) fn end_attempt(&self, served: Option<Served>, was_refused: bool) {
+        self.was_refused.store(was_refused, SeqCst);
         self.state.send_modify(|state| {
-            if matches!(state, State::Attempting) {
-                *state = if lost {
-                    State::Waiting
-                } else {
-                    State::Done(served)
-                };
+            if matches!(state, State::Attempting(_)) {
+                *state = served.map_or(State::Waiting, State::Done);
             }
         });
-        !lost && !failed
+    }
+
+    pub(super) async fn gone(&self) {
+        self.until(|state| matches!(state, State::Gone)).await;
     }
 
     /// Moves from [`State::Waiting`] to `next`, and returns whether it did.

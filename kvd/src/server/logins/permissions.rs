@@ -74,10 +74,11 @@ impl Logins {
                     }
                     let args = request.args.slices();
                     user.check(request.spec, &args)
-                        .map_err(|denial| denial.error(&login.name, redis))
+                        .map_err(|denial| denial.error(&login.name, redis))?;
                 }
-                _ => Ok(()),
+                _ => {}
             }
+            Ok(login.grant())
         })
     }
 

@@ -10,6 +10,7 @@ use kvd_core::resp::Reply;
 use kvd_core::{keyspace, storage};
 
 use super::permits::{Permit, TimeSlice, WorkerReads};
+use crate::env::{self, Workers};
 use crate::node::{ReadLevel, Reading};
 use crate::routing::Routing;
 use crate::scripting::Scripts;
@@ -145,6 +146,20 @@ impl Views {
         // Another barrier would keep the permit idle for a round trip.
         let reading = self.after_barrier(now_ms, level, after).await?;
         Ok((reading, permit))
+    }
+
+    /// Runs an optional read on a worker. `None` if it would have to wait for one.
+    pub(crate) async fn on_worker<T: Send + 'static>(
+        &self,
+        workers: &dyn Workers,
+        read: impl FnOnce() -> T + Send + 'static,
+    ) -> Option<T> {
+        let permit = self.worker_reads.permit().now_or_never()?;
+        env::blocking(workers, move || {
+            let _permit = permit;
+            read()
+        })
+        .await
     }
 
     /// Waits for the right to execute these reads on a worker.

@@ -19,7 +19,7 @@ use crate::raft::snapshot::SnapshotDir;
 use crate::raft::snapshot::spool::Spool;
 use crate::scripting::Scripts;
 use crate::server::host::{Admin, Condition, HostParts, InfoSection, MemberPort};
-use crate::server::proposed::Proposed;
+use crate::server::proposed::{PendingProposal, Proposed};
 
 const NOW_MS: u64 = 1_700_000_000_000;
 
@@ -145,6 +145,10 @@ impl Host for Fake {
 
     async fn propose(&self, group: Group) -> Proposed {
         Proposed::of(group, |group| self.write(group)).await
+    }
+
+    async fn propose_together(&self, _: Vec<Group>) -> Vec<PendingProposal> {
+        panic!("the fake has the first feature level")
     }
 
     async fn read(&self, _: ReadLevel, _: u64) -> Result<Reading, Reply> {

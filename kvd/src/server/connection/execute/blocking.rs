@@ -139,6 +139,27 @@ async fn serve(
         .or_else(|| request.blocking())
         .expect("the request may wait");
     let ticket = Ticket::take(&shared.blocked, command.awaited_keys(session.db()));
+    if request.spec.is_write()
+        && shared.blocked.may_skip_barrier()
+        && ticket.is_first_in(command.queues(request.db))
+    {
+        let waiter = new_waiter(shared, session, request, command.clone());
+        let socket = output.socket();
+        if socket
+            .unless_gone(is_promising(shared, request, &waiter), ARRIVAL_GRACE)
+            .await?
+        {
+            let batch = waiter.unconfirmed_batch(&command.whole_attempt(), request.grant);
+            let proposed = socket
+                .unless_gone(shared.host.propose(batch), HALF_CLOSE_GRACE)
+                .await?;
+            if !proposed.is_refused()
+                && let Some(served) = unless_empty(proposed.into())
+            {
+                return Some(served);
+            }
+        }
+    }
     let first = first_step(session, shared, request, command);
     let (command, step) = match output.socket().unless_gone(first, ARRIVAL_GRACE).await? {
         Ok(first) => first,
@@ -148,14 +169,7 @@ async fn serve(
     if let Err(denied) = shared.logins.recheck(session, request) {
         return Some(denied.into());
     }
-    let recheck = shared.logins.recheck_later(session, request);
-    let waiter = Arc::new(Waiter::new(
-        command,
-        request.slot_use().ok(),
-        session.db(),
-        session.tracker.author(),
-        recheck,
-    ));
+    let waiter = new_waiter(shared, session, request, command);
     match step {
         Step::Wait => {}
         Step::Reply(reply) => return Some(reply.into()),
@@ -166,7 +180,7 @@ async fn serve(
                 .unless_gone(ticket.yield_to_older(&waiter), ARRIVAL_GRACE)
                 .await?;
             let served = attempt(&*shared.host, output.socket(), waiter.batch(&args)).await?;
-            if !matches!(served, Served::Reply(Reply::Null | Reply::NullArray, _)) {
+            if let Some(served) = unless_empty(served) {
                 return Some(served);
             }
         }
@@ -193,6 +207,55 @@ async fn serve(
         return attempt(&*shared.host, output.socket(), batch).await;
     }
     Some(served)
+}
+
+fn new_waiter(
+    shared: &Shared,
+    session: &Session,
+    request: &Request,
+    command: Blocking,
+) -> Arc<Waiter> {
+    Arc::new(Waiter::new(
+        command,
+        request.slot_use().ok(),
+        request.db,
+        session.tracker.author(),
+        shared.logins.recheck_later(session, request),
+    ))
+}
+
+/// Whether this node's view has something to take. An attempt then needs no barrier. After a failure
+/// the first step runs as usual, and reports it.
+async fn is_promising(shared: &Shared, request: &Request, waiter: &Arc<Waiter>) -> bool {
+    let Ok(reading) = shared.host.read(ReadLevel::Local, 0).await else {
+        return false;
+    };
+    let is_inline = is_quick(&*shared.host, request) && reading.fetcher.is_none();
+    let waiter = waiter.clone();
+    let db = request.db;
+    let look = move || {
+        let view = reading.database(db);
+        view.is_ok_and(|view| matches!(waiter.command.is_promising(&view), Ok(true)))
+    };
+    if is_inline {
+        return look();
+    }
+    shared
+        .reader
+        .views
+        .on_worker(&*shared.env.workers, look)
+        .await
+        == Some(true)
+}
+
+fn is_quick(host: &dyn Host, request: &Request) -> bool {
+    request.spec.is_cheap(request.args.len()) && host.reads_are_fast()
+}
+
+/// The outcome of a first attempt, unless the client has to wait.
+fn unless_empty(served: Served) -> Option<Served> {
+    let is_empty = matches!(served, Served::Reply(Reply::Null | Reply::NullArray, _));
+    (!is_empty).then_some(served)
 }
 
 async fn attempt(host: &dyn Host, socket: &mut Socket, batch: Group) -> Option<Served> {
@@ -278,7 +341,7 @@ async fn first_step(
         ReadLevel::Linearizable
     });
     let (requests, db) = (std::slice::from_ref(request), request.db);
-    let inline = request.spec.is_cheap(request.args.len()) && shared.host.reads_are_fast();
+    let inline = is_quick(&*shared.host, request);
     loop {
         let (reading, _permit) = shared
             .reader
