@@ -52,6 +52,8 @@ pub type OnFatal = Arc<dyn Fn(i32, &str) + Send + Sync>;
 #[derive(Debug, Default)]
 pub struct NodeMetrics {
     pub(super) entries: AtomicU64,
+    /// Those that were appended while another was not committed.
+    pub(super) overlapped_entries: AtomicU64,
     pub(super) commands: AtomicU64,
     pub(super) leader_changes: AtomicU64,
     pub(super) clients: Arc<Metrics>,

@@ -139,6 +139,7 @@ impl Lifecycle {
                     .watch_raft(core.clone(), move || reporter.record_election()),
             ),
             self.spawn(services.proposer.clone().run()),
+            self.spawn_io(services.proposer.clone().run_distance()),
             self.spawn(services.barrier.clone().run()),
             self.spawn(services.membership.clone().run_intents()),
             self.spawn(services.time.clone().run()),

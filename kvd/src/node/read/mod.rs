@@ -390,8 +390,13 @@ impl Barrier {
     /// For a sole member: the last entry that an earlier run or a removed member may have shown to a
     /// client. A later one becomes known only by this node's apply, so a read need not wait for it.
     fn last_shared_index(&self) -> u64 {
-        self.inherited
-            .max(self.core.changed_at() + ENTRIES_IN_FLIGHT_MAX as u64)
+        match self.core.changed_at() {
+            // The first membership, so no member has been removed.
+            0 => self.inherited,
+            changed_at => self
+                .inherited
+                .max(changed_at + u64::from(ENTRIES_IN_FLIGHT_MAX)),
+        }
     }
 
     fn reading(&self, now_ms: u64) -> Result<Reading, Reply> {

@@ -100,6 +100,8 @@ pub(in crate::node) fn raft_info(
     let entries = metrics.entries.load(Ordering::Relaxed);
     let commands = metrics.commands.load(Ordering::Relaxed);
     line("raft_proposed_entries".to_owned(), entries.to_string());
+    let overlapped = metrics.overlapped_entries.load(Ordering::Relaxed);
+    line("raft_entries_overlapped".to_owned(), overlapped.to_string());
     line("raft_proposed_commands".to_owned(), commands.to_string());
     line(
         "raft_commands_per_entry".to_owned(),

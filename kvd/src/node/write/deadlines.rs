@@ -158,7 +158,7 @@ impl Proposer {
         let is_held_up = match self.core.leadership() {
             Leadership::Mine { .. } => script_time.is_some() || self.core.is_in_long_apply(),
             // The leader bounds the requests that hold the permits.
-            _ => self.forwards.available_permits() == 0,
+            _ => self.forwards.is_reached(),
         };
         self.finish_queued(|job| {
             if !has_leader {

@@ -2,9 +2,11 @@
 //!
 //! One queue holds the batches of all connections. On the leader the queued batches become one
 //! entry, up to the limits below. The next entry accumulates until that one is committed, and a
-//! little longer if more batches are expected (see `linger`). A follower forwards the queue in one
-//! request, with the term that the leader must still lead. Without a leader that is in contact,
-//! batches are held for a bounded time (see `deadlines`).
+//! little longer if more batches are expected (see `linger`). On a long link, entries overlap
+//! instead (see `flight`).
+//!
+//! A follower forwards the queue in one request, with the term that the leader must still lead.
+//! Without a leader that is in contact, batches are held for a bounded time (see `deadlines`).
 //!
 //! Light batches pass those that apply has deferred (see `heavy`).
 //!
@@ -16,6 +18,8 @@
 //! `apply::entries::outcome`). Any other outcome is unknown and never retried.
 
 mod deadlines;
+mod distance;
+mod flight;
 mod forward;
 mod heavy;
 mod linger;
@@ -37,10 +41,13 @@ use kvd_core::storage::Fetched;
 use openraft::errors::ClientWriteError;
 use openraft::raft::ClientWriteResult;
 use openraft::vote::leader_id_std::CommittedLeaderId;
-use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, oneshot};
+use tokio::sync::{Notify, OwnedSemaphorePermit, oneshot};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use self::deadlines::{InFlight, Parked};
+use self::distance::Distance;
+pub(super) use self::flight::ENTRIES_IN_FLIGHT_MAX;
+use self::flight::{FlightLimit, FlightShare};
 use self::forward::Leader;
 pub(super) use self::forward::Origins;
 use self::heavy::HeavyBatches;
@@ -62,21 +69,11 @@ use crate::raft::entry::{Group, GroupBuilder, Stamp};
 use crate::raft::{Proposal, ReplySlot, TypeConfig, entry};
 use crate::{env, outcome};
 
-/// The limit on uncommitted entries. Fewer, larger entries are cheaper: each costs several thread
-/// wake-ups on every member, whatever its size.
-const ENTRIES_UNCOMMITTED_MAX: usize = 1;
-
-/// The limit on entries in flight, including committed ones that are not applied yet.
-pub(super) const ENTRIES_IN_FLIGHT_MAX: usize = 4;
-
 /// The maximum number of commands in one entry.
 pub(super) const ENTRY_COMMANDS_MAX: usize = 8192;
 
 /// An entry is not grown beyond this many bytes; a single larger batch gets one of its own.
 pub(super) const ENTRY_BYTES_MAX: usize = 1 << 20;
-
-/// Requests with forwarded batches that may be in flight at once.
-const FORWARDS_IN_FLIGHT_MAX: usize = 4;
 
 /// The delay before a refused batch is retried, unless leadership changes first.
 const RETRY_AFTER: Duration = Duration::from_millis(20);
@@ -148,6 +145,8 @@ impl Job {
 /// The queue of command batches, and the entries and requests in flight.
 #[derive(new)]
 pub(super) struct Proposer {
+    #[new(value = "Distance::new(core.clone())")]
+    distance: Distance,
     core: Arc<Core>,
     time: Arc<Timekeeper>,
     publisher: Arc<Publisher>,
@@ -166,12 +165,12 @@ pub(super) struct Proposer {
     /// Batches in entries whose outcome is not known yet.
     #[new(default)]
     unanswered: Arc<AtomicUsize>,
-    #[new(value = "Arc::new(Semaphore::new(ENTRIES_IN_FLIGHT_MAX))")]
-    entries: Arc<Semaphore>,
-    #[new(value = "Arc::new(Semaphore::new(ENTRIES_UNCOMMITTED_MAX))")]
-    uncommitted: Arc<Semaphore>,
-    #[new(value = "Arc::new(Semaphore::new(FORWARDS_IN_FLIGHT_MAX))")]
-    forwards: Arc<Semaphore>,
+    #[new(value = "FlightLimit::of_unapplied_entries()")]
+    entries: FlightLimit,
+    #[new(value = "FlightLimit::of_uncommitted_entries()")]
+    uncommitted: FlightLimit,
+    #[new(value = "FlightLimit::of_forwards()")]
+    forwards: FlightLimit,
     origins: Arc<Origins>,
     #[new(default)]
     in_flight: InFlight,
@@ -209,6 +208,7 @@ impl Drop for Unanswered {
 
 /// A permit to append one entry.
 struct AppendPermit {
+    share: FlightShare,
     entry: OwnedSemaphorePermit,
     /// `None` while the previous entry is not committed. Scripts may run then, but nothing is appended.
     uncommitted: Option<OwnedSemaphorePermit>,
@@ -218,11 +218,41 @@ struct AppendPermit {
 
 impl Proposer {
     /// Waits until the next entry may be appended.
-    async fn permit(&self) -> AppendPermit {
+    async fn permit(&self, last_sent: Instant) -> AppendPermit {
+        let mut share = FlightShare::Usual;
+        if let Some(spacing) = self.distance.spacing() {
+            self.gather(&self.uncommitted, last_sent + spacing).await;
+            share = FlightShare::of_entry(self.queue.locked().iter());
+        }
         AppendPermit {
-            entry: acquire(&self.entries).await,
-            uncommitted: Some(acquire(&self.uncommitted).await),
+            share,
+            entry: self.entries.acquire(share).await,
+            uncommitted: Some(self.uncommitted.acquire(share).await),
             predecessors: None,
+        }
+    }
+
+    /// Waits until the next request may be forwarded.
+    async fn forward_permit(&self, last_sent: Instant) -> OwnedSemaphorePermit {
+        let mut share = FlightShare::Usual;
+        if let Some(spacing) = self.distance.spacing() {
+            self.gather(&self.forwards, last_sent + spacing).await;
+            share = FlightShare::of_request(self.queue.locked().iter());
+        }
+        self.forwards.acquire(share).await
+    }
+
+    /// Lets batches gather while others are in flight. Otherwise a burst would use up `limit` at the
+    /// start of a round trip.
+    async fn gather(&self, limit: &FlightLimit, until: Instant) {
+        let queued_bytes: usize = self
+            .queue
+            .locked()
+            .iter()
+            .map(|job| job.group.bytes())
+            .sum();
+        if limit.units_in_flight() > 0 && queued_bytes < ENTRY_BYTES_MAX && Instant::now() < until {
+            sleep_until(until).await;
         }
     }
 
@@ -329,9 +359,15 @@ impl Proposer {
         matches!(outcome.await, Ok(Outcome::Done(_)))
     }
 
+    /// Measures the link to the other members until the node stops.
+    pub(super) async fn run_distance(self: Arc<Self>) {
+        self.distance.run().await;
+    }
+
     /// Serves the queue until the node stops.
     pub(super) async fn run(self: Arc<Self>) {
         let mut leadership = self.core.leadership_changes();
+        let mut last_sent = Instant::now();
         loop {
             if self.is_empty() {
                 self.wake.notified().await;
@@ -369,14 +405,15 @@ impl Proposer {
                     // batches.
                     let permit = tokio::select! {
                         biased;
-                        permit = self.permit() => permit,
+                        permit = self.permit(last_sent) => permit,
                         _ = leadership.changed() => continue,
                     };
                     // A sole voter does not linger: its entries are cheap and overlap with client
                     // round trips.
-                    if self.core.alone().is_none() {
+                    if permit.share == FlightShare::Usual && self.core.alone().is_none() {
                         self.linger().await;
                     }
+                    last_sent = Instant::now();
                     self.append(term, permit).await;
                 }
                 Leadership::Other { term, id, member } => {
@@ -384,8 +421,9 @@ impl Proposer {
                     let permit = tokio::select! {
                         biased;
                         _ = leadership.changed() => continue,
-                        permit = acquire(&self.forwards) => permit,
+                        permit = self.forward_permit(last_sent) => permit,
                     };
+                    last_sent = Instant::now();
                     let jobs = self.take(usize::MAX);
                     let (forwarded, own): (Vec<_>, Vec<_>) =
                         jobs.into_iter().partition(|job| job.term.is_some());
@@ -411,7 +449,8 @@ impl Proposer {
     fn early_permit(&self, term: u64) -> Option<AppendPermit> {
         Some(AppendPermit {
             predecessors: Some(self.uncommitted_predecessors(term)?),
-            entry: self.entries.clone().try_acquire_owned().ok()?,
+            share: FlightShare::Usual,
+            entry: self.entries.try_acquire_usual()?,
             uncommitted: None,
         })
     }
@@ -498,6 +537,11 @@ impl Proposer {
             permit.entry,
             permit.uncommitted.expect("scripts wait for it"),
         );
+        if self.uncommitted.units_in_flight() > uncommitted.num_permits() {
+            self.metrics
+                .overlapped_entries
+                .fetch_add(1, Ordering::Relaxed);
+        }
         let has_heavy = jobs.iter().any(|job| job.group.is_heavy);
         let heavy = has_heavy.then(|| self.heavy.begin_entry());
         let unanswered = Unanswered::new(&self.unanswered, jobs.len());
@@ -575,12 +619,4 @@ fn refuse(jobs: Vec<Job>) {
     for job in jobs {
         job.finish(Outcome::Refused);
     }
-}
-
-async fn acquire(semaphore: &Arc<Semaphore>) -> OwnedSemaphorePermit {
-    semaphore
-        .clone()
-        .acquire_owned()
-        .await
-        .expect("the semaphore is never closed")
 }

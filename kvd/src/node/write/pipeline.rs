@@ -91,7 +91,7 @@ impl Proposer {
     /// The same while the last one is not committed, if the queued scripts should start already.
     pub(super) fn uncommitted_predecessors(&self, term: u64) -> Option<Predecessors> {
         let tip = self.pipeline.0.locked().clone()?;
-        let should_start = self.uncommitted.available_permits() == 0 && {
+        let should_start = self.uncommitted.is_reached() && {
             let queue = self.queue.locked();
             let groups = || queue.iter().map(|job| &job.group);
             tip.is_worth_overlapping(groups().map(|group| group.len()).sum())

@@ -14,7 +14,8 @@ use kvd_core::resp::Reply;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout, timeout_at};
 
-use super::{AppendPermit, Job, Outcome, acquire, reject};
+use super::flight::FlightShare;
+use super::{AppendPermit, Job, Outcome, reject};
 use crate::env::Watched as _;
 use crate::node::core::Leadership;
 use crate::node::write::Proposer;
@@ -69,6 +70,11 @@ impl Proposer {
     /// log is applied, and takes nothing if `term` ends meanwhile.
     pub(super) async fn take_jobs(&self, term: u64, permit: &mut AppendPermit) -> (Vec<Job>, bool) {
         let mut jobs = self.take(self.heavy_allowance());
+        // They have arrived after the permit was chosen.
+        if permit.share < FlightShare::Usual && permit.share < FlightShare::of_entry(jobs.iter()) {
+            self.push_back_to_front(jobs);
+            return (Vec::new(), false);
+        }
         if !any(&jobs) {
             return (jobs, false);
         }
@@ -136,7 +142,7 @@ impl Proposer {
             let mut result = None;
             let both = async {
                 result = Some(timeout_at(slow_at, &mut work).await);
-                let committed = acquire(&self.uncommitted);
+                let committed = self.uncommitted.acquire(FlightShare::Usual);
                 permit.uncommitted = timeout_at(slow_at, committed).await.ok();
             };
             let is_wanted = self.parked.during(jobs, both).await;

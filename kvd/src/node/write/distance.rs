@@ -1,0 +1,122 @@
+//! Measures whether commits mostly wait for the network.
+//!
+//! The time of a commit cannot show that, because it also grows with the load. So the node times a
+//! request that its peers answer without their disk, and takes the shortest of the last few. It
+//! measures only while there are writes.
+
+use std::collections::{BTreeSet, VecDeque};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use derive_new::new;
+use futures_util::StreamExt as _;
+use futures_util::stream::FuturesUnordered;
+use kvd_core::lock::Locked as _;
+use tokio::sync::Notify;
+use tokio::time::{Instant, sleep};
+
+use crate::node::core::{Core, Leadership};
+use crate::node::messages::Request;
+
+const PROBE_INTERVAL: Duration = Duration::from_millis(250);
+
+/// The first probe may include connecting, so it decides nothing alone.
+const SAMPLES_MIN: usize = 2;
+const SAMPLES_MAX: usize = 8;
+
+/// A shorter round trip is too close to the resolution of timers to be divided.
+const LONG_ROUND_TRIP_MIN: Duration = Duration::from_millis(4);
+
+/// On a long link, this many small entries leave in each round trip.
+const ENTRIES_PER_ROUND_TRIP: u32 = 6;
+
+/// The distance from a leader to its majority, or from a follower to its leader.
+#[derive(new)]
+pub(super) struct Distance {
+    core: Arc<Core>,
+    #[new(default)]
+    spacing: Mutex<Option<Duration>>,
+    #[new(default)]
+    wanted: Notify,
+}
+
+impl Distance {
+    /// The time between overlapping entries or forwarded requests. `None` unless the link is long.
+    pub(super) fn spacing(&self) -> Option<Duration> {
+        self.wanted.notify_one();
+        *self.spacing.locked()
+    }
+
+    /// Measures until the node stops.
+    pub(super) async fn run(&self) {
+        let syncs = &self.core.log.phases().fsync;
+        let mut round_trips = VecDeque::new();
+        let mut sync_time = Duration::ZERO;
+        let mut counted_syncs = 0;
+        let mut counted_us = 0;
+        loop {
+            self.wanted.notified().await;
+            while let Some(round_trip) = self.probe().await {
+                round_trips.truncate(SAMPLES_MAX - 1);
+                round_trips.push_front(round_trip);
+                if round_trips.len() >= SAMPLES_MIN {
+                    break;
+                }
+            }
+            let new_syncs = syncs.count().saturating_sub(counted_syncs);
+            if let Some(mean_us) = syncs.us().saturating_sub(counted_us).checked_div(new_syncs) {
+                sync_time = Duration::from_micros(mean_us);
+            }
+            counted_syncs = syncs.count();
+            counted_us = syncs.us();
+            let shortest = round_trips
+                .iter()
+                .min()
+                .filter(|_| round_trips.len() >= SAMPLES_MIN);
+            *self.spacing.locked() =
+                shortest.and_then(|round_trip| spacing(*round_trip, sync_time));
+            sleep(PROBE_INTERVAL).await;
+        }
+    }
+
+    /// `None` without a leader or without enough answers.
+    async fn probe(&self) -> Option<Duration> {
+        let core = &*self.core;
+        let (term, leader, mut peers) = match core.leadership() {
+            Leadership::Mine { term } => (term, None, core.voters()),
+            Leadership::Other { term, id, .. } => (term, Some(id), BTreeSet::from([id])),
+            Leadership::Nobody => return None,
+        };
+        peers.remove(&core.id);
+        if peers.is_empty() {
+            return Some(Duration::ZERO);
+        }
+        let began = Instant::now();
+        let ask = |id| async move {
+            let member = core.member(id)?;
+            let deadline = began + core.peer_timeout();
+            core.ask(id, &member, &Request::Stand { term }, deadline)
+                .await
+                .ok()?;
+            Some(id)
+        };
+        let mut answers: FuturesUnordered<_> = peers.into_iter().map(ask).collect();
+        let mut answered = BTreeSet::from([core.id]);
+        loop {
+            answered.extend(answers.next().await?);
+            let is_enough = match leader {
+                Some(leader) => answered.contains(&leader),
+                None => core.is_majority(|id| answered.contains(&id)),
+            };
+            if is_enough {
+                return Some(began.elapsed());
+            }
+        }
+    }
+}
+
+/// Entries that come faster than syncs would only wait for the disk.
+fn spacing(round_trip: Duration, sync_time: Duration) -> Option<Duration> {
+    let is_long = round_trip >= LONG_ROUND_TRIP_MIN.max(2 * sync_time);
+    is_long.then(|| sync_time.max(round_trip / ENTRIES_PER_ROUND_TRIP))
+}
