@@ -4,6 +4,7 @@
 
 mod certificates;
 mod cleanup;
+mod delays;
 mod histogram;
 mod load;
 mod methods;
@@ -32,16 +33,17 @@ use anyhow::{Context as _, Result, bail, ensure};
 use clap::Parser;
 
 use self::cleanup::RunDir;
+use self::delays::syncs::SlowSyncs;
 use self::report::{Report, curves, ratios, table};
-use self::rows::Row;
+use self::rows::{Method, Row};
 use self::setup::{MANY_KEYS, Setup, Sizes};
 use self::systems::Kind;
 
 /// Benchmarks kvd against Redis or Valkey and etcd on this machine, and prints the ratios
 #[derive(Debug, Parser)]
 struct Args {
-    /// Rows and sets of rows: table, capacity, keys, larger, replicated, operations, shards, more,
-    /// sustained, tails, commands, scripts, sizes, queues, all
+    /// Rows and sets of rows: table, capacity, keys, larger, replicated, zones, commits,
+    /// operations, shards, more, sustained, tails, commands, scripts, sizes, queues, all
     #[arg(long, value_delimiter = ',', default_value = "table")]
     rows: Vec<String>,
     /// Print the names of all rows and exit
@@ -54,7 +56,7 @@ struct Args {
     #[arg(long, value_name = "PROGRAM")]
     peer: Option<String>,
     /// A folder with another kvd and its plugins, which takes the peer's place
-    #[arg(long, value_name = "DIR", conflicts_with_all = ["peer", "merge", "ratios", "plot"])]
+    #[arg(long, value_name = "DIR", conflicts_with_all = ["merge", "ratios", "plot"])]
     baseline: Option<PathBuf>,
     /// Rounds per row
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..=100))]
@@ -80,7 +82,8 @@ struct Args {
     /// Smoke test: one short round with few keys
     #[arg(long)]
     quick: bool,
-    /// Data directory, on the disk to measure [default: in the target folder]
+    /// Data directory, on the disk to measure [default: in the target folder, or in /dev/shm for
+    /// zones and commits]
     #[arg(long, value_name = "DIR")]
     dir: Option<PathBuf>,
     /// A folder with kvd and its plugins, instead of building them
@@ -196,7 +199,14 @@ fn benchmark(args: &Args) -> Result<bool> {
         dir: dir.path().to_owned(),
         engine: args.engine.clone(),
         peer: programs::REDIS.to_owned(),
+        control: peer::control(args.peer.as_deref()).to_owned(),
         environment: Vec::new(),
+        delays: None,
+        delayed_dir: match args.dir {
+            Some(_) => dir.path().to_owned(),
+            None => PathBuf::from("/dev/shm"),
+        },
+        slow_syncs: None,
         sizes: args.sizes(),
     };
     let mut report = prepare(args, &rows, &mut setup)?;
@@ -221,10 +231,13 @@ fn prepare(args: &Args, rows: &[Row], setup: &mut Setup) -> Result<Report> {
                 .filter_map(|row| row.method.baseline())
                 .any(wanted)
     };
-    let etcd = needs(|kind| kind == Kind::Etcd);
-    let bullmq = rows.iter().any(|row| row.method.runs_bullmq());
-    programs::install(etcd, bullmq)?;
-    if bullmq {
+    let etcd = needs(|kind| kind == Kind::Etcd)
+        || rows
+            .iter()
+            .any(|row| matches!(row.method, Method::Distant(distant) if distant.is_plain()));
+    let node = rows.iter().any(|row| row.method.runs_node());
+    programs::install(etcd, node)?;
+    if node {
         load::jobs::install(&setup.dir)?;
     }
     let mut report = Report {
@@ -253,6 +266,15 @@ fn prepare(args: &Args, rows: &[Row], setup: &mut Setup) -> Result<Report> {
         let choice = format!("the peer is {} ({reason})", report.peer);
         eprintln!("{choice}");
         report.versions.push(choice);
+    }
+    if rows
+        .iter()
+        .any(|row| matches!(row.method, Method::Distant(_)))
+    {
+        setup.slow_syncs = Some(SlowSyncs::build(&setup.dir)?);
+        let control = programs::server_version(&setup.control)
+            .with_context(|| format!("{} is not a Redis or Valkey executable", setup.control))?;
+        report.versions.push(format!("the control is {control}"));
     }
     Ok(report)
 }

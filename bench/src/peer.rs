@@ -37,6 +37,15 @@ pub(crate) fn choose(setup: &Setup) -> Result<(&'static str, String)> {
     Ok((if valkey > redis { VALKEY } else { REDIS }, reason))
 }
 
+/// The control's executable. It mostly waits for its syncs, so it needs no trial.
+pub(crate) fn control(named: Option<&str>) -> &str {
+    match named {
+        Some(program) => program,
+        None if programs::is_installed(VALKEY) => VALKEY,
+        None => REDIS,
+    }
+}
+
 /// The geometric mean of the trial's rates on a new server.
 fn score(program: &str, setup: &Setup) -> Result<f64> {
     let server = Redis::start(program, Some("always"), &setup.dir)?;

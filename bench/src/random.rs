@@ -11,6 +11,12 @@ impl Random {
         mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94D0_49BB_1331_11EB);
         ((u128::from(mixed ^ (mixed >> 31)) * u128::from(bound)) >> 64) as u64
     }
+
+    /// A sample of the exponential distribution with a mean of 1.
+    pub(crate) fn exponential(&mut self) -> f64 {
+        const STEPS: u64 = 1 << 53;
+        -((self.below(STEPS) + 1) as f64 / STEPS as f64).ln()
+    }
 }
 
 /// A Zipf distribution, approximated by rounding a continuous power law. That needs no table, and

@@ -9,7 +9,7 @@ use crate::report::table::grouped;
 use crate::usage::{self, Usage};
 
 /// One run of a load generator. A latency that it does not report is zero.
-#[derive(Clone, Copy, Debug, Default, PartialEq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Deserialize)]
 pub(crate) struct Load {
     /// Completed requests.
     pub count: u64,

@@ -1,7 +1,13 @@
 //! The parameters of a run.
 
+use std::ffi::OsStr;
+use std::io;
 use std::path::PathBuf;
+use std::process::Command;
 use std::time::Duration;
+
+use crate::delays::syncs::SlowSyncs;
+use crate::delays::{Delays, Link};
 
 /// The default size of a large data set.
 pub(crate) const MANY_KEYS: u64 = 10_000_000;
@@ -19,8 +25,16 @@ pub(crate) struct Setup {
     pub engine: String,
     /// The Redis or Valkey executable that kvd is compared with.
     pub peer: String,
+    /// The Redis or Valkey executable that distant members are compared with.
+    pub control: String,
     /// More variables for kvd and Kvrocks.
     pub environment: Vec<(&'static str, PathBuf)>,
+    /// The delays of the servers that start with this setup.
+    pub delays: Option<Delays>,
+    /// Where such servers keep their data: by default a tmpfs, whose own syncs take no time.
+    pub delayed_dir: PathBuf,
+    /// Present if a row has delays.
+    pub slow_syncs: Option<SlowSyncs>,
     pub sizes: Sizes,
 }
 
@@ -51,6 +65,22 @@ pub(crate) struct Sizes {
 }
 
 impl Setup {
+    /// The command for a server, whose syncs are delayed if there are delays.
+    pub(crate) fn server(&self, program: impl AsRef<OsStr>) -> Command {
+        let Some(delays) = self.delays else {
+            return Command::new(program);
+        };
+        let slow_syncs = self.slow_syncs.as_ref().expect("built before the rows run");
+        slow_syncs.command(delays.sync, program)
+    }
+
+    /// The link through which the other members reach this port, if there are delays.
+    pub(crate) fn link(&self, port: u16) -> io::Result<Option<Link>> {
+        self.delays
+            .map(|delays| Link::open(port, delays.round_trip))
+            .transpose()
+    }
+
     pub(crate) fn with_keys(&self, keys: u64) -> Self {
         let mut setup = self.clone();
         setup.sizes.keys = keys;

@@ -12,6 +12,7 @@ use tokio::sync::Semaphore;
 use tokio::task::{JoinSet, LocalSet};
 
 use crate::histogram::Histogram;
+use crate::random::Random;
 use crate::sample::Load;
 
 /// A server that hangs fails the row after this long.
@@ -28,6 +29,8 @@ pub(crate) trait Caller {
 pub(crate) struct Schedule {
     calls: u64,
     interval: Option<Duration>,
+    /// Whether the interval is only the mean.
+    is_random: bool,
     /// No call begins after this long.
     limit: Duration,
 }
@@ -38,6 +41,7 @@ impl Schedule {
         Schedule {
             calls,
             interval: None,
+            is_random: false,
             limit: Duration::MAX,
         }
     }
@@ -56,12 +60,36 @@ impl Schedule {
         Schedule {
             calls: (rate * time.as_secs_f64()).ceil() as u64,
             interval: Some(Duration::from_secs_f64(1.0 / rate)),
+            is_random: false,
             limit: Duration::MAX,
         }
     }
 
-    fn due(&self, began: Instant, index: u64) -> Option<Instant> {
-        Some(began + self.interval?.mul_f64(index as f64))
+    /// An open loop with Poisson arrivals, which are the same in every run.
+    pub(crate) fn random(rate: f64, time: Duration) -> Self {
+        Schedule {
+            is_random: true,
+            ..Schedule::open(rate, time)
+        }
+    }
+
+    pub(crate) fn calls(&self) -> u64 {
+        self.calls
+    }
+
+    /// When each call is due; empty for a closed loop.
+    fn due_times(self, began: Instant) -> impl Iterator<Item = Instant> {
+        let mut random = Random(0);
+        let mut intervals = 0.0;
+        (0..self.calls).map_while(move |_| {
+            let due = began + self.interval?.mul_f64(intervals);
+            intervals += if self.is_random {
+                random.exponential()
+            } else {
+                1.0
+            };
+            Some(due)
+        })
     }
 
     /// Releases a permit as each call of an open loop becomes due. It uses a thread because
@@ -70,7 +98,7 @@ impl Schedule {
         let permits = Arc::new(Semaphore::new(0));
         let weak = Arc::downgrade(&permits);
         thread::spawn(move || {
-            for due in (0..self.calls).map_while(|index| self.due(began, index)) {
+            for due in self.due_times(began) {
                 thread::sleep(due.saturating_duration_since(Instant::now()));
                 let Some(permits) = weak.upgrade() else {
                     return;
@@ -99,7 +127,9 @@ pub(crate) async fn drive<C: Caller + 'static>(
     let (local, mut tasks) = (LocalSet::new(), JoinSet::new());
     let began = Instant::now();
     let permits = schedule.interval.map(|_| schedule.pace(began));
+    let due_times = Rc::new(RefCell::new(schedule.due_times(began)));
     for mut client in clients {
+        let due_times = due_times.clone();
         let (latencies, permits) = (latencies.clone(), permits.clone());
         let (claimed, started) = (claimed.clone(), started.clone());
         let calls = async move {
@@ -110,7 +140,7 @@ pub(crate) async fn drive<C: Caller + 'static>(
                     permits.acquire().await?.forget();
                 }
                 let index = started.replace(started.get() + 1);
-                let due = schedule.due(began, index).unwrap_or_else(Instant::now);
+                let due = due_times.borrow_mut().next().unwrap_or_else(Instant::now);
                 tokio::time::timeout(CALL_TIMEOUT, client.call(index))
                     .await
                     .context("no reply")??;
@@ -178,6 +208,16 @@ mod tests {
             Schedule::open(1000.0, Duration::from_millis(50)),
         );
         assert!(load.unwrap().p50_ms >= 50.0);
+    }
+
+    #[test]
+    fn random_arrivals_keep_the_rate_with_exponential_gaps() {
+        let schedule = Schedule::random(1000.0, Duration::from_secs(10));
+        let times: Vec<_> = schedule.due_times(Instant::now()).collect();
+        assert!((9700..10_300).contains(&(times[9999] - times[0]).as_millis()));
+        let gaps = times.windows(2).map(|pair| pair[1] - pair[0]);
+        // A share of e⁻² is longer than twice the mean.
+        assert!((1250..1450).contains(&gaps.filter(|gap| gap.as_millis() >= 2).count()));
     }
 
     #[test]

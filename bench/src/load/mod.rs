@@ -1,10 +1,14 @@
 //! The load generators.
 
+pub(crate) mod callers;
 pub(crate) mod driver;
 pub(crate) mod jobs;
+pub(crate) mod multiplexed;
 pub(crate) mod pace;
+pub(crate) mod packets;
 pub(crate) mod pipeline;
 mod redis_benchmark;
+pub(crate) mod workers;
 
 use anyhow::{Context as _, Result};
 

@@ -76,7 +76,7 @@ impl<F: Fn(&mut Vec<u8>, u64)> Caller for Connection<F> {
 
 /// The length of the first reply, if it is complete. A null is an error, since every workload
 /// reads data that should exist.
-fn reply_bytes(input: &[u8]) -> Result<Option<usize>> {
+pub(super) fn reply_bytes(input: &[u8]) -> Result<Option<usize>> {
     let Some(end) = input.iter().position(|byte| *byte == b'\n') else {
         return Ok(None);
     };

@@ -1,8 +1,11 @@
 //! The results of a run, as saved to JSON.
 
 pub(crate) mod curves;
+mod distant;
 pub(crate) mod ratios;
 pub(crate) mod table;
+
+use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
@@ -46,6 +49,9 @@ pub(crate) struct Outcome {
     pub overall: Option<f64>,
     /// Each side's name and measurements.
     pub sides: Vec<(String, Sample)>,
+    /// Each system's figure, in the rows with distant members.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub columns: BTreeMap<String, f64>,
     /// Further findings, as text.
     pub notes: Vec<String>,
     /// The time of the measurement, formatted as [`Report::date`].
@@ -69,6 +75,7 @@ impl Outcome {
             figures,
             overall: None,
             sides,
+            columns: BTreeMap::new(),
             notes: Vec::new(),
             date: String::new(),
         }

@@ -1,6 +1,7 @@
 //! The report as text: tables in Markdown.
 
-use super::{Outcome, Report};
+use super::{Outcome, Report, distant};
+use crate::methods::distant::Distant;
 use crate::rows::{self, Goal, Method};
 
 const RESULTS_HEADER: &str = "\
@@ -40,6 +41,7 @@ pub(crate) fn text(report: &Report) -> String {
     if !details.is_empty() {
         parts.push(format!("{DETAILS_HEADER}\n{details}"));
     }
+    parts.extend(distant::tables(report));
     parts.extend([each(notes), against_peer(report), summary(report)]);
     parts.retain(|part| !part.is_empty());
     parts.join("\n")
@@ -50,7 +52,7 @@ pub(crate) fn row_text(outcome: &Outcome) -> String {
     result(outcome) + &details(outcome) + &notes(outcome)
 }
 
-fn line(outcome: &Outcome, cells: &[String]) -> String {
+pub(super) fn line(outcome: &Outcome, cells: &[String]) -> String {
     format!("| `{}` | {} |\n", outcome.id, cells.join(" | "))
 }
 
@@ -60,7 +62,11 @@ fn result(outcome: &Outcome) -> String {
     let shows_rates = row.is_some_and(|row| {
         !matches!(
             row.method,
-            Method::Memory | Method::Resident(_) | Method::Budget(_) | Method::Larger(_)
+            Method::Memory
+                | Method::Resident(_)
+                | Method::Budget(_)
+                | Method::Larger(_)
+                | Method::Distant(Distant::Commits(..))
         )
     });
     let side = |side: usize| outcome.sides.get(side).filter(|_| shows_rates);
@@ -177,7 +183,7 @@ fn summary(report: &Report) -> String {
 }
 
 /// About three significant digits.
-fn short(figure: f64) -> String {
+pub(super) fn short(figure: f64) -> String {
     match figure.abs() {
         100.0.. => format!("{figure:.0}"),
         10.0.. => format!("{figure:.1}"),

@@ -2,6 +2,7 @@
 
 mod capacity;
 mod data_types;
+mod distant;
 mod documents;
 mod shards;
 mod strings;
@@ -9,6 +10,7 @@ mod table;
 
 use serde::{Deserialize, Serialize};
 
+use crate::methods::distant::Distant;
 use crate::methods::heavy::Heavy;
 use crate::methods::shards::Figure;
 use crate::methods::{self, size};
@@ -18,6 +20,12 @@ use crate::work::{Requests, Work};
 /// The main table.
 pub(crate) const TABLE: &[Row] = table::ROWS;
 
+/// The rates of members in three zones.
+pub(crate) const ZONES: &[Row] = distant::ZONES;
+
+/// The latencies that are counted in commits.
+pub(crate) const COMMITS: &[Row] = distant::COMMITS;
+
 /// The sets by name, in the order in which they run.
 pub(crate) const SETS: &[(&str, &[Row])] = &[
     ("table", TABLE),
@@ -26,6 +34,8 @@ pub(crate) const SETS: &[(&str, &[Row])] = &[
     ("larger", capacity::LARGER),
     ("cold", capacity::COLD),
     ("replicated", strings::REPLICATED),
+    ("zones", ZONES),
+    ("commits", COMMITS),
     ("operations", strings::OPERATIONS),
     ("shards", shards::ROWS),
     ("documents", documents::ROWS),
@@ -87,6 +97,8 @@ pub(crate) enum Method {
     LargeReply,
     /// This many nodes whose reads wait for the disk, beside Kvrocks.
     Cold(u8, &'static str),
+    /// Three distant members, beside the control and etcd.
+    Distant(Distant),
     /// A light client's latency beside this load.
     Heavy(Heavy),
     /// Peak memory under `--maxmemory`, with values of this many bytes.
@@ -232,6 +244,7 @@ impl Comparison {
             Kind::Kvd(..) => "kvd",
             Kind::Peer => "peer",
             Kind::ReplicatedPeer => "peer, 2 replicas",
+            Kind::Control => "control",
             Kind::Etcd => "etcd",
         };
         Row::new(id, what, against, Method::Rates(self))
@@ -245,6 +258,7 @@ impl Method {
             Method::Rates(rates) if !rates.new_servers => vec![rates.ours.0, rates.theirs.0],
             Method::Latency => vec![Spec::KVD3, Spec::ETCD3],
             Method::Many(_, baseline) => vec![Spec::KVD_MANY, *baseline],
+            Method::Distant(distant) => distant.systems().to_vec(),
             _ => Vec::new(),
         }
     }
@@ -273,8 +287,10 @@ impl Method {
         }
     }
 
-    pub(crate) fn runs_bullmq(&self) -> bool {
+    /// Whether it needs Node.js, with ioredis and BullMQ.
+    pub(crate) fn runs_node(&self) -> bool {
         matches!(self, Method::Rates(rates) if rates.ours.1.requests == Requests::Jobs)
+            || matches!(self, Method::Distant(Distant::Zones(_)))
     }
 }
 

@@ -16,6 +16,7 @@ use tonic_prost::ProstCodec;
 use super::ports::free_port;
 use super::until;
 use crate::cleanup::Process;
+use crate::delays::Link;
 use crate::load::driver::{self, Caller, Schedule};
 use crate::sample::Load;
 use crate::setup::Setup;
@@ -25,7 +26,7 @@ use crate::{resp, template, usage};
 const MEMBERS: u8 = 3;
 
 /// Clients share this many HTTP/2 connections.
-const CONNECTIONS: usize = 10;
+const CONNECTIONS: u32 = 10;
 
 /// Clients that load the keys.
 const FILL_CLIENTS: u32 = 500;
@@ -137,6 +138,7 @@ impl<K: Fn(u64) -> u64> Caller for KvClient<K> {
 pub(crate) struct Etcd {
     members: Vec<Member>,
     runtime: Runtime,
+    _links: Vec<Link>,
 }
 
 struct Member {
@@ -153,21 +155,26 @@ impl Etcd {
             .map(|_| Ok((free_port()?, free_port()?)))
             .collect::<Result<Vec<_>>>()?;
         let url = |port: u16| format!("http://127.0.0.1:{port}");
-        let cluster = ports.iter().enumerate();
-        let cluster: Vec<String> = cluster
-            .map(|(n, (_, peer))| format!("node{n}={}", url(*peer)))
-            .collect();
+        let mut links = Vec::new();
+        let mut advertised = Vec::new();
+        for (_, peer) in &ports {
+            let link = setup.link(*peer)?;
+            advertised.push(url(link.as_ref().map_or(*peer, Link::port)));
+            links.extend(link);
+        }
+        let cluster = advertised.iter().enumerate();
+        let cluster: Vec<String> = cluster.map(|(n, url)| format!("node{n}={url}")).collect();
         let mut members = Vec::new();
         for (n, (port, peer)) in ports.iter().copied().enumerate() {
             let dir = setup.dir.join(format!("etcd-{port}"));
             let log = dir.with_extension("log");
-            let mut command = Command::new("etcd");
+            let mut command = setup.server("etcd");
             command
                 .args(["--name", &format!("node{n}")])
                 .args(["--listen-client-urls", &url(port)])
                 .args(["--advertise-client-urls", &url(port)])
                 .args(["--listen-peer-urls", &url(peer)])
-                .args(["--initial-advertise-peer-urls", &url(peer)])
+                .args(["--initial-advertise-peer-urls", &advertised[n]])
                 .args(["--initial-cluster", &cluster.join(",")])
                 .args(["--initial-cluster-token", &format!("bench-{}", ports[0].0)])
                 .args(["--quota-backend-bytes", QUOTA_BYTES])
@@ -185,6 +192,7 @@ impl Etcd {
         let mut etcd = Etcd {
             members,
             runtime: driver::runtime()?,
+            _links: links,
         };
         etcd.spawn()?;
         Ok(etcd)
@@ -258,16 +266,28 @@ impl Etcd {
         schedule: Schedule,
         key: impl Fn(u64) -> u64 + Copy + 'static,
     ) -> Result<Load> {
+        self.run_on(CONNECTIONS, port, work, schedule, key)
+    }
+
+    /// Like [`Etcd::run`], with clients that share this many connections.
+    pub(crate) fn run_on(
+        &self,
+        connections: u32,
+        port: u16,
+        work: &Work,
+        schedule: Schedule,
+        key: impl Fn(u64) -> u64 + Copy + 'static,
+    ) -> Result<Load> {
         let value = work
             .writes()
             .then(|| template::value(work.value_bytes).into_bytes());
         self.runtime.block_on(async {
             let mut channels = Vec::new();
-            for _ in 0..CONNECTIONS {
+            for _ in 0..connections {
                 channels.push(connect(port).await?);
             }
             let clients = (0..work.clients as usize).map(|n| KvClient {
-                client: Grpc::new(channels[n % CONNECTIONS].clone()),
+                client: Grpc::new(channels[n % channels.len()].clone()),
                 key,
                 value: value.clone(),
             });

@@ -11,6 +11,7 @@ use anyhow::{Context as _, Result, bail};
 use super::ports::free_port;
 use super::{until, until_within};
 use crate::cleanup::Process;
+use crate::delays::Link;
 use crate::resp::Client;
 use crate::sample::LogCounters;
 use crate::setup::Setup;
@@ -38,6 +39,7 @@ pub(crate) struct Node {
     dir: PathBuf,
     port: u16,
     raft_port: u16,
+    link: Option<Link>,
     process: Option<Process>,
 }
 
@@ -148,7 +150,11 @@ impl Node {
     fn new(setup: &Setup, name: String, engine: &str, flags: &[String]) -> Result<Self> {
         let (port, raft_port) = (free_port()?, free_port()?);
         let dir = setup.dir.join(format!("kvd-{port}"));
-        let mut command = Command::new(setup.built.join("kvd"));
+        let mut command = setup.server(setup.built.join("kvd"));
+        let link = setup.link(raft_port)?;
+        if let Some(link) = &link {
+            command.arg(format!("--announce-raft-addr=127.0.0.1:{}", link.port()));
+        }
         command
             .args(["--addr", &format!("127.0.0.1:{port}")])
             .args(["--raft-addr", &format!("127.0.0.1:{raft_port}")])
@@ -164,6 +170,7 @@ impl Node {
             dir,
             port,
             raft_port,
+            link,
             process: None,
         })
     }
@@ -222,8 +229,10 @@ impl Node {
         self.port
     }
 
+    /// The address at which other nodes reach it.
     pub(crate) fn raft_addr(&self) -> String {
-        format!("127.0.0.1:{}", self.raft_port)
+        let port = self.link.as_ref().map_or(self.raft_port, Link::port);
+        format!("127.0.0.1:{port}")
     }
 
     /// A connection.

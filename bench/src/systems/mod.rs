@@ -19,6 +19,7 @@ pub(crate) use self::kvd::{Kvd, Node};
 pub(crate) use self::pool::Pool;
 pub(crate) use self::redis::Redis;
 pub(crate) use self::spec::{Kind, Profile, Spec};
+use crate::cleanup::RunDir;
 use crate::load::driver::Schedule;
 use crate::load::pace::Pace;
 use crate::load::{self, pipeline};
@@ -41,6 +42,8 @@ pub(crate) struct System {
     sent: HashMap<Requests, u64>,
     /// The measurement of loading its initial keys.
     pub loading: Loading,
+    /// The data of a system with delays. It is declared after the servers, so it outlives them.
+    _delayed_dir: Option<RunDir>,
 }
 
 enum Server {
@@ -54,6 +57,16 @@ impl System {
     pub(crate) fn start(spec: Spec, setup: &Setup) -> Result<Self> {
         let name = spec.name(setup);
         eprintln!("  starting {name}");
+        let delayed_dir = spec
+            .delays
+            .map(|_| RunDir::new(&setup.delayed_dir))
+            .transpose()?;
+        let dir = delayed_dir.as_ref().map_or(&*setup.dir, RunDir::path);
+        let setup = &Setup {
+            delays: spec.delays,
+            dir: dir.to_owned(),
+            ..setup.clone()
+        };
         let server = match spec.kind {
             Kind::Kvd(nodes, profile) => {
                 let (engine, tls_port) =
@@ -74,6 +87,7 @@ impl System {
             Kind::ReplicatedPeer => {
                 Server::Redis(Redis::start_replicated(&setup.peer, &setup.dir)?)
             }
+            Kind::Control => Server::Redis(Redis::start_control(setup)?),
             Kind::Etcd => Server::Etcd(Etcd::start(setup)?),
         };
         let mut system = System {
@@ -81,6 +95,7 @@ impl System {
             server,
             sent: HashMap::new(),
             loading: Loading::default(),
+            _delayed_dir: delayed_dir,
         };
         match (&mut system.server, spec.value_bytes) {
             (_, None) => {}
@@ -244,6 +259,13 @@ impl System {
     pub(crate) fn redis(&mut self) -> Option<&mut Redis> {
         match &mut self.server {
             Server::Redis(redis) => Some(redis),
+            _ => None,
+        }
+    }
+
+    pub(crate) fn etcd(&self) -> Option<&Etcd> {
+        match &self.server {
+            Server::Etcd(etcd) => Some(etcd),
             _ => None,
         }
     }

@@ -28,10 +28,18 @@ pub(crate) struct Redis {
 impl Redis {
     /// Starts `program` with this `appendfsync`, or without an AOF.
     pub(crate) fn start(program: &str, fsync: Option<&str>, parent: &Path) -> Result<Self> {
+        Redis::start_command(Command::new(program), fsync, parent)
+    }
+
+    /// Starts the control, with the setup's delay of each sync.
+    pub(crate) fn start_control(setup: &Setup) -> Result<Self> {
+        Redis::start_command(setup.server(&setup.control), Some("always"), &setup.dir)
+    }
+
+    fn start_command(mut command: Command, fsync: Option<&str>, parent: &Path) -> Result<Self> {
         let port = free_port()?;
         let dir = parent.join(format!("redis-{port}"));
         fs::create_dir(&dir)?;
-        let mut command = Command::new(program);
         command
             .args(["--bind", "127.0.0.1", "--save", "", "--databases", "1"])
             .args(["--port", &port.to_string()])

@@ -3,6 +3,7 @@
 use anyhow::Result;
 
 use crate::certificates::{self, CA, CERTIFICATE, KEY};
+use crate::delays::Delays;
 use crate::setup::Setup;
 use crate::work::{SHORT_VALUE_BYTES, VALUE_BYTES};
 
@@ -21,6 +22,7 @@ pub(crate) struct Spec {
     pub many_keys: bool,
     /// Whether it runs the kvd of `--baseline`.
     pub is_baseline_build: bool,
+    pub delays: Option<Delays>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -31,6 +33,8 @@ pub(crate) enum Kind {
     Peer,
     /// A primary and two replicas of the peer, all with `appendfsync always`.
     ReplicatedPeer,
+    /// One Redis or Valkey with `appendfsync always`, for comparison with distant members.
+    Control,
     /// etcd on three nodes.
     Etcd,
 }
@@ -78,6 +82,7 @@ impl Spec {
             value_bytes: Some(VALUE_BYTES),
             many_keys: false,
             is_baseline_build: false,
+            delays: None,
         }
     }
 
@@ -97,6 +102,11 @@ impl Spec {
 
     pub(crate) const fn empty(mut self) -> Self {
         self.value_bytes = None;
+        self
+    }
+
+    pub(crate) const fn delayed(mut self, delays: Delays) -> Self {
+        self.delays = Some(delays);
         self
     }
 
@@ -127,6 +137,7 @@ impl Spec {
             Kind::Kvd(nodes, _) => format!("{kvd}, {engine}, {nodes} nodes"),
             Kind::ReplicatedPeer => format!("{peer}, always, 2 replicas"),
             Kind::Peer => format!("{peer}, always"),
+            Kind::Control => "control".to_owned(),
             Kind::Etcd => "etcd, 3 nodes".to_owned(),
         }
     }

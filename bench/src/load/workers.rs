@@ -1,0 +1,92 @@
+//! Pushes jobs to workers that are blocked in BRPOP.
+
+use std::rc::Rc;
+use std::sync::atomic::{AtomicU32, Ordering};
+use std::time::Duration;
+
+use anyhow::{Context as _, Result};
+use tokio::sync::Notify;
+use tokio::task::{JoinSet, LocalSet};
+
+use super::driver::{self, Caller, Schedule};
+use super::multiplexed::{Multiplexed, Packet};
+use crate::sample::Load;
+
+/// Enough that no push waits behind another on its connection.
+const PUSHERS: u32 = 50;
+
+/// The workers have this long to block before the first push: about ten of the slowest commits.
+const BLOCKING_TIME: Duration = Duration::from_millis(250);
+
+/// What ends the latency of a push.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum PushEnd {
+    /// A worker has the job.
+    Delivery,
+    /// LPUSH has replied.
+    Reply,
+}
+
+/// Pushes one job for each call of the schedule. A worker blocks again as soon as it has one.
+pub(crate) fn run(port: u16, workers: u32, end: PushEnd, schedule: Schedule) -> Result<Load> {
+    // An earlier run may have left a job in its list.
+    static RUNS: AtomicU32 = AtomicU32::new(0);
+    let jobs = Rc::new(JobList {
+        key: format!("jobs:{}", RUNS.fetch_add(1, Ordering::Relaxed)),
+        delivered: (0..schedule.calls()).map(|_| Notify::new()).collect(),
+    });
+    LocalSet::new().block_on(&driver::runtime()?, async {
+        let mut working = JoinSet::new();
+        for connection in Multiplexed::connect(port, workers).await? {
+            working.spawn_local(work(connection, jobs.clone()));
+        }
+        let connections = Multiplexed::connect(port, PUSHERS).await?;
+        let pushers = connections.into_iter().map(|connection| Pusher {
+            connection,
+            jobs: jobs.clone(),
+            end,
+        });
+        tokio::time::sleep(BLOCKING_TIME).await;
+        tokio::select! {
+            load = driver::drive(pushers.collect(), schedule) => load,
+            Some(Ok(Err(error))) = working.join_next() => Err(error),
+        }
+    })
+}
+
+/// A list whose jobs are indexes into `delivered`.
+struct JobList {
+    key: String,
+    delivered: Vec<Notify>,
+}
+
+async fn work(connection: Multiplexed, jobs: Rc<JobList>) -> Result<()> {
+    let pop = Packet::of(&format!("BRPOP {} 0", jobs.key));
+    loop {
+        let reply = String::from_utf8(connection.call(&pop).await?)?;
+        let job = reply.lines().last().and_then(|job| job.parse().ok());
+        job.and_then(|job: usize| jobs.delivered.get(job))
+            .with_context(|| format!("unexpected reply to BRPOP: {reply:?}"))?
+            .notify_one();
+    }
+}
+
+struct Pusher {
+    connection: Multiplexed,
+    jobs: Rc<JobList>,
+    end: PushEnd,
+}
+
+impl Caller for Pusher {
+    async fn call(&mut self, index: u64) -> Result<()> {
+        let push = Packet::of(&format!("LPUSH {} {index}", self.jobs.key));
+        let reply = self.connection.call(&push);
+        match self.end {
+            PushEnd::Reply => reply.await.map(drop),
+            PushEnd::Delivery => tokio::select! {
+                () = self.jobs.delivered[index as usize].notified() => Ok(()),
+                Err(error) = reply => Err(error),
+            },
+        }
+    }
+}

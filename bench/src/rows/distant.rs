@@ -1,0 +1,97 @@
+//! Rows for members that are far apart.
+
+use super::{Method, Row};
+use crate::load::workers::PushEnd;
+use crate::methods::distant::Distant;
+use crate::methods::distant::commits::{Burst, Call, GET_STORED, POP_STORED, Probe};
+use crate::work::{Route, SET, VALUE_BYTES};
+
+#[rustfmt::skip]
+pub(super) const ZONES: &[Row] = &[
+    zones("zones-set", "SET", "set").at_least(0.6),
+    zones("zones-multi", "MULTI, INCR, EXPIRE, EXEC", "multi").at_least(0.6),
+    zones("zones-hash", "three HGETALL to one HSET", "hash").at_least(0.6),
+    zones("zones-publish", "RPUSH with PUBLISH", "publish").at_least(0.6),
+    zones("zones-bullmq", "a BullMQ job, from `add` until it runs", "job").at_least(0.6),
+];
+
+#[rustfmt::skip]
+pub(super) const COMMITS: &[Row] = &[
+    leader("lone-set", "a lone SET", pipeline(1, &[SET])),
+    leader("pipe-multi", "a pipeline of 20 transactions", pipeline(20, TRANSACTION)).at_most(1.3),
+    leader("pipe-publish", "a pipeline of 20 SET with PUBLISH", pipeline(20, &[SET, PUBLISH])).at_most(1.3),
+    leader("pipe-hash", "a pipeline of 20 HSET with HGETALL", pipeline(20, &[HSET, HGETALL])).at_most(1.3),
+    leader("mix", "a random mix on one connection", MIX).at_most(1.8),
+    follower("mix-follower", "a random mix on one connection to a follower", MIX).at_most(3.5),
+    leader("push-job", "LPUSH until a blocked worker has the job", Probe::LonePush(PushEnd::Delivery)).at_most(1.4),
+    leader("push-reply", "LPUSH to a blocked worker, until its reply", Probe::LonePush(PushEnd::Reply)).at_most(1.4),
+    leader("pushes", "random pushes to fifty workers", PUSHES).at_most(1.8),
+    follower("pushes-follower", "random pushes to fifty workers, all on a follower", PUSHES).at_most(4.0),
+    leader("lone-brpop", "BRPOP of a job that is there", pipeline(1, &[POP_STORED])).at_most(1.2),
+    leader("sets", "random SETs on fifty connections", SETS).at_most(1.3),
+    follower("sets-follower", "random SETs on fifty connections to a follower", SETS).at_most(2.4),
+    leader("bulk-4k", "2,500 SETs of 4 kB on one connection", bulk(2500, 4000, 1)).at_most(20.0),
+    leader("bulk-200k", "a SET of 200 kB on each of fifty connections", bulk(1, 200_000, 50)).at_most(8.0),
+];
+
+const HSET: &str = "HSET hash:__rand_int__ field <value>";
+const HGETALL: &str = "HGETALL hash:__rand_int__";
+const PUBLISH: &str = "PUBLISH channel <value>";
+const TRANSACTION: Call = &[
+    "MULTI",
+    "INCR counter:__rand_int__",
+    "EXPIRE counter:__rand_int__ 86400",
+    "EXEC",
+];
+
+const MIX: Probe = Probe::Arrivals {
+    calls: &[
+        &[SET],
+        &[GET_STORED],
+        &[HSET],
+        &[HGETALL],
+        &[PUBLISH],
+        TRANSACTION,
+    ],
+    connections: 1,
+};
+const SETS: Probe = Probe::Arrivals {
+    calls: &[&[SET]],
+    connections: 50,
+};
+const PUSHES: Probe = Probe::Pushes { workers: 50 };
+
+const fn pipeline(depth: u32, call: Call) -> Probe {
+    Probe::Burst(Burst {
+        call,
+        depth,
+        connections: 1,
+        value_bytes: VALUE_BYTES,
+    })
+}
+
+const fn bulk(depth: u32, value_bytes: u32, connections: u32) -> Probe {
+    Probe::Burst(Burst {
+        call: &[SET],
+        depth,
+        connections,
+        value_bytes,
+    })
+}
+
+const fn zones(id: &'static str, what: &'static str, call: &'static str) -> Row {
+    Row::new(id, what, "control", Method::Distant(Distant::Zones(call)))
+}
+
+const fn leader(id: &'static str, what: &'static str, probe: Probe) -> Row {
+    commits(id, what, probe, Route::Leader)
+}
+
+const fn follower(id: &'static str, what: &'static str, probe: Probe) -> Row {
+    commits(id, what, probe, Route::Follower)
+}
+
+const fn commits(id: &'static str, what: &'static str, probe: Probe, route: Route) -> Row {
+    let method = Method::Distant(Distant::Commits(probe, route));
+    Row::new(id, what, "one commit", method)
+}
