@@ -10,6 +10,11 @@ use super::driver::{self, Caller, Schedule};
 use crate::sample::Load;
 use crate::work::{Requests, Work};
 
+/// Precedes [`WAITAOF`]. A replica that gets a write together with the request for its offsets
+/// reports them as of before its sync, and unasked it reports only once a second. After this wait,
+/// WAITAOF asks a replica that has synced.
+const WAIT: &[u8] = b"*3\r\n$4\r\nWAIT\r\n$1\r\n1\r\n$1\r\n0\r\n";
+
 /// Waits until the primary and one replica have synced the connection's writes.
 const WAITAOF: &[u8] = b"*4\r\n$7\r\nWAITAOF\r\n$1\r\n1\r\n$1\r\n1\r\n$1\r\n0\r\n";
 
@@ -54,16 +59,19 @@ impl<F: Fn(&mut Vec<u8>, u64)> Caller for Connection<F> {
         for n in 0..self.depth {
             (self.put)(&mut self.buffer, index * self.depth + n);
         }
+        let mut expected = self.depth;
         if self.is_awaited {
+            self.buffer.extend_from_slice(WAIT);
+            expected += 1;
             self.buffer.extend_from_slice(WAITAOF);
         }
         self.stream.write_all(&self.buffer).await?;
         self.buffer.clear();
         let (mut parsed, mut replies) = (0, 0);
-        while replies < self.depth || self.is_awaited && !is_synced(&self.buffer[parsed..])? {
+        while replies < expected || self.is_awaited && !is_synced(&self.buffer[parsed..])? {
             let read = self.stream.read_buf(&mut self.buffer).await?;
             ensure!(read > 0, "the connection was closed");
-            while replies < self.depth
+            while replies < expected
                 && let Some(bytes) = reply_bytes(&self.buffer[parsed..])?
             {
                 parsed += bytes;
