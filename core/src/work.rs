@@ -47,8 +47,8 @@ pub(crate) enum Work {
 
 thread_local! {
     static QUARTERS: Cell<u64> = const { Cell::new(0) };
-    /// Whether `QUARTERS` will be discarded.
-    static IS_UNCOUNTED: Cell<bool> = const { Cell::new(false) };
+    /// See [`stopping_above`].
+    static UNITS_MAX: Cell<u64> = const { Cell::new(u64::MAX) };
 }
 
 impl Work {
@@ -71,16 +71,16 @@ pub(crate) fn measure<T>(run: impl FnOnce() -> T) -> (T, u64) {
 /// For work that only some members do, or that is counted in another way.
 #[inline]
 pub(crate) fn uncounted<T>(run: impl FnOnce() -> T) -> T {
-    let _outer = OuterCounting(IS_UNCOUNTED.replace(true));
+    let _outer = OuterLimit(UNITS_MAX.replace(u64::MAX));
     measure(run).0
 }
 
-/// Restores `IS_UNCOUNTED`, also after a panic.
-struct OuterCounting(bool);
+/// Restores `UNITS_MAX`, also after a panic.
+struct OuterLimit(u64);
 
-impl Drop for OuterCounting {
+impl Drop for OuterLimit {
     fn drop(&mut self) {
-        IS_UNCOUNTED.set(self.0);
+        UNITS_MAX.set(self.0);
     }
 }
 
@@ -89,17 +89,33 @@ impl Drop for OuterCounting {
 /// Members can stop at different points, or not at all. They agree if the caller also rejects a read
 /// that has ended above the limit.
 pub(crate) fn stopping_above<T>(units_max: u64, read: impl FnOnce() -> T) -> Result<T, Stopped> {
-    struct WorkLimit(u64);
+    struct WorkLimit;
 
     impl Allowance for WorkLimit {
         fn allows(&self, _bytes: usize) -> bool {
-            IS_UNCOUNTED.get() || QUARTERS.get() / 4 <= self.0
+            is_within_limit()
         }
 
         fn limit_time(&self, _: Duration) {}
     }
 
-    measure(|| allowance::within(Arc::new(WorkLimit(units_max)), 0, read)).0
+    let _outer = OuterLimit(UNITS_MAX.replace(units_max));
+    measure(|| allowance::within(Arc::new(WorkLimit), 0, read)).0
+}
+
+#[inline]
+fn is_within_limit() -> bool {
+    QUARTERS.get() / 4 <= UNITS_MAX.get()
+}
+
+/// Fails if the read has passed the limit of [`stopping_above`]. It belongs in each loop that counts
+/// work without asking its allowance for memory.
+#[inline]
+pub(crate) fn check_limit() -> Result<(), Stopped> {
+    if is_within_limit() {
+        return Ok(());
+    }
+    allowance::reserve(0)
 }
 
 #[cfg(test)]

@@ -40,3 +40,37 @@ impl BoundedRead {
         Ok(None)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::command::test_client::TestClient;
+    use crate::command::{lookup, run_write};
+
+    #[test]
+    fn a_read_with_a_short_reply_stops_near_the_limit() {
+        let mut client = TestClient::new();
+        client.fill("SADD s", 60_000, |n| format!("member{n}"));
+        client.run("COPY s t");
+        for line in [
+            "SINTERCARD 2 s t",
+            "SDIFF s t",
+            "ZINTERCARD 2 s t",
+            "SSCAN s 0 MATCH x COUNT 99999",
+        ] {
+            let args: Vec<&[u8]> = line.split(' ').map(str::as_bytes).collect();
+            let spec = lookup(&args).unwrap();
+            let mut counted = 0;
+            let reply = client.transact(|txn| {
+                BoundedRead::default().run(&Call::new(&args, 0), txn, |call, txn| {
+                    let (reply, units) = txn.uncharged(|txn| run_write(spec, call, txn));
+                    counted = units;
+                    txn.spend(units);
+                    reply
+                })
+            });
+            assert_eq!(reply.unwrap(), None, "{line}");
+            assert!(counted < 2 * LOGGED_READ_WORK, "{line}: {counted}");
+        }
+    }
+}

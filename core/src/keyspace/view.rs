@@ -20,7 +20,7 @@ use super::{Databases, Db, Failure, KEY_BYTES_MAX, corruption, encoding, record}
 use crate::allowance;
 use crate::level::{FEATURE_LEVEL, Redis};
 use crate::storage::{self, Flow, Read, between, continue_if};
-use crate::work::Work;
+use crate::work::{self, Work};
 
 /// The lower bound of [`View::modified`] for absent keys, above any log index.
 pub(super) const ABSENT: u64 = 1 << 63;
@@ -476,13 +476,14 @@ impl<'a> View<'a> {
                         if !header.layout.structured {
                             Work::Read.count(payload.len());
                         }
-                        Some(f(&header, payload))
+                        work::check_limit().is_ok().then(|| f(&header, payload))
                     } else {
                         None
                     }
                 });
             },
         )?;
+        work::check_limit().map_err(storage::Error::from)?;
         Ok(result?)
     }
 

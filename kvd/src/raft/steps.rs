@@ -12,16 +12,20 @@ pub(crate) enum StepMark {
     Begins = 1,
     /// It begins a step that only reads. If that is too much work, the batch ends before it.
     BeginsBoundedRead = 2,
-    /// It begins a step whose scripts leave their messages to the client's connection; see
+    /// It begins a transaction whose scripts leave their messages to the client's connection; see
     /// `apply::scripts::messages`.
     BeginsReturningMessages = 3,
+    /// It begins a step with scripts, after a PUBLISH that the connection has yet to perform. If a
+    /// script publishes, the step is undone and the batch ends before it.
+    BeginsAfterMessage = 4,
 }
 
-const ALL: [StepMark; 4] = [
+const ALL: [StepMark; 5] = [
     StepMark::Continues,
     StepMark::Begins,
     StepMark::BeginsBoundedRead,
     StepMark::BeginsReturningMessages,
+    StepMark::BeginsAfterMessage,
 ];
 
 /// A mark for each command of a batch.

@@ -38,8 +38,8 @@ pub enum Extent {
     Whole,
     /// The first ones of a divisible batch. The others must be proposed again.
     Part,
-    /// Those before a read that is too much work for the log.
-    BeforeRead,
+    /// Those before a large read, or before a script whose message would overtake a PUBLISH.
+    BeforeLeftOutStep,
 }
 
 /// Why the commands of a batch, whether it reads or writes, have no replies of their own.
@@ -122,7 +122,7 @@ impl Proposed {
         let (extent, mut replies) = match outcome {
             BatchOutcome::Executed(replies) => (Extent::Whole, replies),
             BatchOutcome::ExecutedInPart(replies) => (Extent::Part, replies),
-            BatchOutcome::CutAtRead(replies) => (Extent::BeforeRead, replies),
+            BatchOutcome::LeftOutStep(replies) => (Extent::BeforeLeftOutStep, replies),
             BatchOutcome::Aborted => return skipped(BatchError::Aborted),
             BatchOutcome::Misplaced => return skipped(BatchError::Misplaced),
             // The host should have proposed it again.

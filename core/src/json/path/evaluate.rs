@@ -10,7 +10,7 @@ use super::syntax::{
 use crate::allowance;
 use crate::json::Value;
 use crate::level::SEARCH_LEVEL;
-use crate::work::Work;
+use crate::work::{self, Work};
 
 /// Reading this many bytes counts as much as visiting a value.
 const BYTES_PER_VISIT: usize = 16;
@@ -46,7 +46,7 @@ impl Evaluator {
     pub(crate) fn spend(&mut self, visits: usize) -> Result<(), PathError> {
         Work::Visited.count(visits.min(WORK_MAX));
         self.work = self.work.saturating_add(visits);
-        if self.work > WORK_MAX {
+        if self.work > WORK_MAX || work::check_limit().is_err() {
             return Err(PathError::TooMuchWork);
         }
         Ok(())

@@ -15,7 +15,7 @@ use super::page::{self, Field, INLINE_BYTES_MAX, PREFIX_BYTES, damaged};
 use crate::keyspace::source::Source;
 use crate::keyspace::{Failure, encoding};
 use crate::storage::{Fetched, Read, SharedValue};
-use crate::work::Work;
+use crate::work::{self, Work};
 
 /// The size of a full overflow page. With its key it stays below a power of two.
 const OVERFLOW_BYTES: usize = super::ENGINE_VALUE_BYTES as usize - 64;
@@ -100,6 +100,7 @@ impl<'a> Pager<'a> {
             None => self.stored(number)?,
         };
         Work::Read.count(page.len());
+        work::check_limit().map_err(crate::storage::Error::from)?;
         Ok(page)
     }
 

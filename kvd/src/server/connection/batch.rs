@@ -103,6 +103,10 @@ impl BatchStep {
             .filter(move |request| request.spec.has(publishes))
     }
 
+    pub(super) fn publishes(&self) -> bool {
+        self.messages().next().is_some()
+    }
+
     /// The keys that must be unchanged, if there are any.
     pub(super) fn watched(&self) -> Option<&Watched> {
         match self {

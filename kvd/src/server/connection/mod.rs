@@ -236,7 +236,7 @@ impl Connection {
 
     /// Waits for what must precede the planning of a request. Returns whether it may run.
     async fn wait_for(&mut self, request: &mut Request) -> Result<bool, Disconnected> {
-        if let Some(paused) = Paused::of(&self.shared, &self.session, request).await {
+        if let Some(paused) = Paused::of_request(&self.shared, &self.session, request).await {
             self.execute_batch().await?;
             let socket = self.output.socket();
             socket.report_running(request);
@@ -262,6 +262,9 @@ impl Connection {
         }
         if needs_index_check(&self.session, request) {
             self.execute_batch().await?;
+            if self.session.is_closing() {
+                return Ok(false);
+            }
             let reply = check_index_change(&mut self.session, &self.shared.reader, request).await?;
             if reply.is_error() {
                 self.planner.refuse(&mut self.session, request.spec, reply);

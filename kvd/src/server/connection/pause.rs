@@ -5,6 +5,7 @@ use std::time::Duration;
 use kvd_core::command::replicated::eval::ScriptOperation;
 use kvd_core::command::{Flags, Role};
 
+use super::batch::BatchStep;
 use super::socket::Socket;
 use crate::node::ReadLevel;
 use crate::server::clients::Clients;
@@ -19,8 +20,45 @@ pub(super) struct Paused {
 }
 
 impl Paused {
-    /// `None` if no pause holds `request`.
-    pub(super) async fn of(shared: &Shared, session: &Session, request: &Request) -> Option<Self> {
+    /// `None` if no pause holds a request that is about to be planned.
+    pub(super) async fn of_request(
+        shared: &Shared,
+        session: &Session,
+        request: &Request,
+    ) -> Option<Self> {
+        let parts = match session.transaction() {
+            Some(transaction) if request.spec.is(Role::Exec) => {
+                transaction.requests().iter().collect()
+            }
+            _ => vec![request],
+        };
+        Paused::of(shared, session, request, parts).await
+    }
+
+    /// `None` if no pause holds any of these steps. One may have begun since they were planned.
+    pub(super) async fn of_steps(
+        shared: &Shared,
+        session: &Session,
+        steps: &[BatchStep],
+    ) -> Option<Self> {
+        for step in steps {
+            let parts = step.requests().collect();
+            if let Some(request) = step.request()
+                && let Some(paused) = Paused::of(shared, session, request, parts).await
+            {
+                return Some(paused);
+            }
+        }
+        None
+    }
+
+    /// `parts` are the requests that `request` executes.
+    async fn of(
+        shared: &Shared,
+        session: &Session,
+        request: &Request,
+        parts: Vec<&Request>,
+    ) -> Option<Self> {
         // CLIENT is exempt, so that a pause can be ended.
         if !shared.clients.pause.holds(true)
             || request.spec.inherits(Flags::CLIENT_CONTROL)
@@ -28,12 +66,8 @@ impl Paused {
         {
             return None;
         }
-        let requests = match session.transaction() {
-            Some(transaction) if request.spec.is(Role::Exec) => transaction.requests(),
-            _ => std::slice::from_ref(request),
-        };
         let mut writes = false;
-        for request in requests {
+        for request in parts {
             writes = writes || counts_as_write(shared, request, session.last_write()).await;
         }
         shared

@@ -15,7 +15,7 @@ use kvd_core::storage;
 
 use super::deferral::{defers_rest, defers_whole, may_end};
 use super::executor::Stop;
-use super::outcome::BatchOutcome;
+use super::outcome::{BatchOutcome, is_left_out};
 use crate::raft::apply::scripts::prepared::{SCRIPT_EFFECTS, apply_effects};
 use crate::raft::codec::Malformed;
 use crate::raft::entry::{Commands, Group, Rule};
@@ -105,10 +105,11 @@ impl RunningBatch<'_> {
         (mark != StepMark::Continues).then(|| (mark, steps.step_len(position)))
     }
 
-    /// Executes the next `count` commands, which only read. Returns `false`, and keeps none of their
-    /// replies or events, if they are too much work.
-    fn run_bounded_read(
+    /// Executes the next `count` commands. Returns `false`, with all of them undone, if `mark` keeps
+    /// them out of this entry.
+    fn try_step(
         &mut self,
+        mark: StepMark,
         count: usize,
         txn: &mut Txn<'_>,
         execute: Interceptor<'_>,
@@ -118,12 +119,18 @@ impl RunningBatch<'_> {
         let mut read = BoundedRead::default();
         let mut args = Vec::new();
         while self.replies.len() < first + count && self.commands.next_into(&mut args)? {
-            let Some(reply) = read.run(&self.call(&args), txn, &mut *execute)? else {
+            let call = self.call(&args);
+            let reply = if mark == StepMark::BeginsBoundedRead {
+                read.run(&call, txn, &mut *execute)?
+            } else {
+                Some(execute(&call, txn)?).filter(|reply| !is_left_out(reply))
+            };
+            let Some(reply) = reply else {
                 txn.rollback(savepoint);
                 self.replies.truncate(first);
                 return Ok(false);
             };
-            self.replies.push(reply);
+            self.add(reply);
         }
         Ok(true)
     }
@@ -215,23 +222,23 @@ pub(crate) fn run_group(
                 _ => BatchOutcome::ExecutedInPart(progress.replies),
             });
         }
-        match progress.next_step(group) {
-            Some((StepMark::BeginsBoundedRead, count)) => {
-                let has_fitted = match &mut interceptor {
-                    Some(execute) => progress.run_bounded_read(count, txn, execute)?,
-                    None => progress.run_bounded_read(count, txn, &mut run_command)?,
+        if let Some((mark, count)) = progress.next_step(group) {
+            progress.room = REPLY_BYTES_MAX;
+            txn.begin_step();
+            if matches!(
+                mark,
+                StepMark::BeginsBoundedRead | StepMark::BeginsAfterMessage
+            ) {
+                let has_run = match &mut interceptor {
+                    Some(execute) => progress.try_step(mark, count, txn, execute)?,
+                    None => progress.try_step(mark, count, txn, &mut run_command)?,
                 };
-                if has_fitted {
+                if has_run {
                     continue;
                 }
                 txn.record_removals()?;
-                return Ok(BatchOutcome::CutAtRead(progress.replies));
+                return Ok(BatchOutcome::LeftOutStep(progress.replies));
             }
-            Some(_) => {
-                progress.room = REPLY_BYTES_MAX;
-                txn.begin_step();
-            }
-            None => {}
         }
         progress.commands.next_into(&mut args)?;
         let reply = match &mut interceptor {

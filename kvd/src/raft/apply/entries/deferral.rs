@@ -50,7 +50,7 @@ pub(super) fn defers_rest(
     match steps.at(position) {
         StepMark::Continues => Ok(false),
         StepMark::BeginsBoundedRead => Ok(!has_light_room(txn)),
-        StepMark::Begins | StepMark::BeginsReturningMessages => {
+        StepMark::Begins | StepMark::BeginsAfterMessage | StepMark::BeginsReturningMessages => {
             any_must_wait(rest.clone(), steps.step_len(position), txn)
         }
     }

@@ -144,6 +144,8 @@ impl Executor {
             if group.rule() == Rule::All && outcome.replies().last().is_some_and(Reply::is_error) {
                 places.truncate(start);
             }
+            // A step that was left out has been undone.
+            places.retain(|[of, ordinal, _]| *of < batch || *ordinal < outcome.replies().len());
             batch += 1;
             Ok(outcome)
         })?;

@@ -31,15 +31,24 @@ pub(crate) enum BatchOutcome {
     Executed(Vec<Reply>),
     /// The replies of the first commands of a divisible batch. Its connection proposes the others.
     ExecutedInPart(Vec<Reply>),
-    /// The replies before a read that is too much work, of which there may be none. The connection
-    /// executes that read outside the log.
-    CutAtRead(Vec<Reply>),
+    /// The replies before a step that its mark keeps out of this entry, of which there may be none.
+    /// Its connection has to act first, so the leader does not propose it again.
+    LeftOutStep(Vec<Reply>),
     /// Nothing was executed, and the leader proposes the batch again; see `deferral`.
     Deferred,
     /// Nothing was executed, because a watched key has changed.
     Aborted,
     /// Nothing was executed, because this shard does not serve one of the slots.
     Misplaced,
+}
+
+/// Stands for a step that is left out. No command or script can give this reply.
+pub(crate) fn left_out() -> Reply {
+    Reply::Push(vec![Reply::Null])
+}
+
+pub(super) fn is_left_out(reply: &Reply) -> bool {
+    matches!(reply, Reply::Push(items) if items[..] == [Reply::Null])
 }
 
 /// What decoding must know about the batch that was proposed.
@@ -64,8 +73,8 @@ impl BatchOutcome {
     pub(crate) fn encode(self) -> Vec<Reply> {
         match self {
             Self::Executed(replies) | Self::ExecutedInPart(replies) => replies,
-            Self::CutAtRead(mut replies) => {
-                replies.push(Reply::Push(vec![Reply::Null]));
+            Self::LeftOutStep(mut replies) => {
+                replies.push(left_out());
                 replies
             }
             Self::Deferred => Vec::new(),
@@ -79,9 +88,9 @@ impl BatchOutcome {
             [] if batch.commands > 0 => Self::Deferred,
             [first, ..] if is_misplaced(first) => Self::Misplaced,
             [Reply::NullArray] if batch.has_watches => Self::Aborted,
-            [.., Reply::Push(last)] if last[..] == [Reply::Null] => {
+            [.., last] if is_left_out(last) => {
                 replies.pop();
-                Self::CutAtRead(replies)
+                Self::LeftOutStep(replies)
             }
             some if batch.is_divisible && some.len() < batch.commands => {
                 Self::ExecutedInPart(replies)
@@ -93,9 +102,9 @@ impl BatchOutcome {
     /// The replies of the commands that were executed.
     pub(crate) fn replies(&self) -> &[Reply] {
         match self {
-            Self::Executed(replies) | Self::ExecutedInPart(replies) | Self::CutAtRead(replies) => {
-                replies
-            }
+            Self::Executed(replies)
+            | Self::ExecutedInPart(replies)
+            | Self::LeftOutStep(replies) => replies,
             Self::Deferred | Self::Aborted | Self::Misplaced => &[],
         }
     }
@@ -136,7 +145,7 @@ mod tests {
                 2,
                 false,
                 true,
-                CutAtRead(vec![]),
+                LeftOutStep(vec![]),
             ),
         ] {
             let batch = BatchShape {

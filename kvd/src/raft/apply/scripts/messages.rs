@@ -1,7 +1,8 @@
 //! Messages that return to the client's connection with their script's reply.
 //!
-//! The leader usually publishes a script's messages at apply. They would then overtake a PUBLISH of
-//! the same batch, which the connection performs afterwards. In such a batch the logged reply is
+//! The leader usually publishes a script's messages at apply, which keeps them in the order of the log.
+//! They would then overtake an earlier PUBLISH of the same transaction, which the connection performs
+//! afterwards. A transaction cannot be cut, so there the logged reply is
 //!
 //! ```text
 //! push [ encoded reply, (is for a shard, channel, payload)* ]
@@ -36,6 +37,15 @@ pub(crate) fn detach(reply: Reply) -> (Reply, Vec<Message>) {
     match &reply {
         Reply::Push(parts) => decode(parts).unwrap_or((reply, Vec::new())),
         _ => (reply, Vec::new()),
+    }
+}
+
+/// Whether a reply is an error once its messages are detached.
+#[inline]
+pub(crate) fn is_error(reply: &Reply) -> bool {
+    match reply {
+        Reply::Push(parts) => decode(parts).is_some_and(|(own, _)| own.is_error()),
+        _ => reply.is_error(),
     }
 }
 

@@ -28,7 +28,7 @@ use crate::raft::apply::entries::batch::{GroupError, known_row, prefetch, run_co
 use crate::raft::apply::entries::executor::{
     ApplyCursor, Outcome, Stop, expiry_limit, group_seed, wants_events,
 };
-use crate::raft::apply::entries::outcome::BatchOutcome;
+use crate::raft::apply::entries::outcome::{BatchOutcome, left_out};
 use crate::raft::apply::position::Position;
 use crate::raft::entry::{Group, GroupBuilder, Rule, Stamp};
 use crate::raft::steps::StepMark;
@@ -144,8 +144,8 @@ struct Rewrite {
     room: usize,
     /// When the batch began, or its latest marked step.
     began: Instant,
-    /// See [`StepMark::BeginsReturningMessages`].
-    returns_messages: bool,
+    /// The mark of that step.
+    mark: StepMark,
     /// `None` before the first script.
     reads: Option<ScriptReads>,
     lists_reads: bool,
@@ -276,7 +276,7 @@ impl Rehearsal<'_> {
             messages: Vec::new(),
             room: self.allowance.bytes.saturating_sub(group.bytes()),
             began: Instant::now(),
-            returns_messages: false,
+            mark: StepMark::Begins,
             reads: None,
             lists_reads: group.author.is_some() && txn.level() >= HISTORY_LEVEL,
             has_rolled_back: false,
@@ -285,15 +285,15 @@ impl Rehearsal<'_> {
         let mut asks_for_digest = false;
         let batch_began = rewrite.began;
         let batch_room = rewrite.room;
-        // A read that is too much work stays in the batch, which then ends there at apply too.
+        // A step that is left out stays in the log, and the batch ends there at apply too.
         let mut execute = |call: &Call<'_>, txn: &mut Txn<'_>| {
             let mark = group
                 .steps
                 .as_ref()
                 .map(|steps| steps.at(rewrite.commands.len()));
-            if mark.is_some_and(|mark| mark != StepMark::Continues) {
+            if let Some(mark) = mark.filter(|mark| *mark != StepMark::Continues) {
                 rewrite.began = Instant::now();
-                rewrite.returns_messages = mark == Some(StepMark::BeginsReturningMessages);
+                rewrite.mark = mark;
             }
             if !is_interpreted(call.args) {
                 rewrite.commands.command(call.args);
@@ -405,8 +405,18 @@ impl Rehearsal<'_> {
             effects = Some(recorded);
             Ok(reply)
         })?;
+        let has_messages = effects
+            .as_ref()
+            .is_some_and(|effects| !effects.messages.is_empty());
+        if has_messages && rewrite.mark == StepMark::BeginsAfterMessage {
+            put_effects(&mut rewrite.commands, &left_out(), &[], &[]);
+            rewrite.has_rolled_back = true;
+            return Ok(left_out());
+        }
         let returned = match &mut effects {
-            Some(effects) if rewrite.returns_messages => std::mem::take(&mut effects.messages),
+            Some(effects) if rewrite.mark == StepMark::BeginsReturningMessages => {
+                std::mem::take(&mut effects.messages)
+            }
             _ => Vec::new(),
         };
         // They count as a part of the reply from here on.

@@ -52,7 +52,7 @@ pub(super) async fn answer(
         *reply = Box::pin(finish_index_change(session, &shared.reader, last)).await;
     }
     let share = started.elapsed() / executed.replies.len().max(1) as u32;
-    let failures = executed.replies.iter().map(Reply::is_error);
+    let failures = executed.replies.iter().map(messages::is_error);
     shared
         .stats
         .count(session, commands(steps).zip(failures), share);

@@ -48,12 +48,7 @@ pub(super) async fn perform_step(
         unreachable!("the caller passes a local step of the batch");
     };
     let started = Instant::now();
-    // The user may have changed during the earlier steps.
-    session.refresh_login();
-    let reply = match shared.logins.recheck(session, &request) {
-        Ok(()) => perform(shared, session, output, *action).await,
-        Err(denied) => Some(denied),
-    };
+    let reply = perform(shared, session, output, *action).await;
     let has_failed = reply.as_ref().is_some_and(Reply::is_error);
     session.refresh_settings(&shared.settings);
     shared

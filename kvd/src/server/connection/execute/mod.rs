@@ -1,6 +1,6 @@
 //! Executes a batch, segment by segment. Usually the whole batch is one segment.
 //!
-//! Every segment is placed, tracked, executed and answered. Whatever keeps a step from executing
+//! Every segment is checked, placed, tracked, executed and answered. Whatever keeps a step from executing
 //! replaces it by its reply, and the remaining steps form the next segment.
 //!
 //! A connection has one proposal in flight. Its local effects follow that proposal, in order.
@@ -18,6 +18,7 @@ mod writes;
 
 use std::pin::pin;
 use std::sync::Arc;
+use std::time::Duration;
 
 use kvd_core::command::{Flags, Role};
 use kvd_core::resp::Reply;
@@ -29,6 +30,7 @@ use self::writes::StepProposer;
 use super::batch::{Batch, BatchStep, commands};
 use super::cut_off::CutOffGuard;
 use super::output::ReplyWriter;
+use super::pause::Paused;
 use super::slots::Hold;
 use super::socket::Disconnected;
 use crate::server::host::Condition;
@@ -71,32 +73,42 @@ impl BatchExecutor {
             .map(|request| request.spec);
         let has_writes = steps.iter().any(BatchStep::writes);
         let rules = has_writes.then(|| ProposalRules::new(&*shared.host, session, steps));
-        self.proposer.begin_batch(steps, rules.as_ref());
+        self.proposer.begin_batch(rules.as_ref());
         // These requests may have arrived after the last barrier began.
         session.forget_barrier();
         let mut hold = Hold::default();
         while let steps @ [_, ..] = batch.steps() {
-            match &steps[0] {
-                BatchStep::Reply(reply) => {
-                    output.put(reply, session.protocol());
-                    batch.discard(1);
-                    output.socket().flush_if_large().await?;
-                    continue;
-                }
-                step @ BatchStep::Blocking(_) => {
-                    Box::pin(blocking::execute(shared, session, output, step)).await?;
-                    batch.discard(1);
-                    continue;
-                }
-                _ => {}
+            if let BatchStep::Reply(reply) = &steps[0] {
+                output.put(reply, session.protocol());
+                batch.discard(1);
+                output.socket().flush_if_large().await?;
+                continue;
             }
-            let stays_out = self.proposer.take_is_before_large_read() && !steps[0].writes();
+            let stays_out = self.proposer.take_has_left_out_step() && !steps[0].writes();
             let proposal = rules
                 .as_ref()
                 .filter(|_| !stays_out)
                 .and_then(|rules| rules.proposal(steps));
             let segment = proposal.unwrap_or_else(|| segment::unlogged(steps));
             let steps = &mut steps[..segment.len()];
+            // The earlier segments may have taken long, so the pause and the user are checked again.
+            if shared.clients.pause.any()
+                && let Some(paused) = Box::pin(Paused::of_steps(shared, session, steps)).await
+            {
+                if !Box::pin(paused.wait(&shared.clients, session, output.socket())).await {
+                    session.close();
+                    batch.discard(batch.len());
+                }
+                continue;
+            }
+            if refuse_denied(shared, session, steps) {
+                continue;
+            }
+            if let [step @ BatchStep::Blocking(_)] = steps {
+                Box::pin(blocking::execute(shared, session, output, step)).await?;
+                batch.discard(1);
+                continue;
+            }
             let started = Instant::now();
             if redirect::may_refuse(shared, session, steps) {
                 let refusals =
@@ -244,7 +256,7 @@ async fn recover(
 ) {
     let error = match error {
         BatchError::UserChanged => match shared.host.ensure(Condition::UsersConfirmed).await {
-            Ok(()) => return check_again(shared, session, all, started),
+            Ok(()) => return check_confirmed(shared, session, all),
             Err(reply) => BatchError::Other(reply),
         },
         other => other,
@@ -276,14 +288,28 @@ async fn recover(
 
 /// Checks all commands against the confirmed users. Those include every change that was acknowledged
 /// before the requests arrived, so the leader need not check again.
-fn check_again(shared: &Shared, session: &mut Session, steps: &mut [BatchStep], started: Instant) {
-    session.refresh_login();
+fn check_confirmed(shared: &Shared, session: &mut Session, steps: &mut [BatchStep]) {
+    refuse_denied(shared, session, steps);
     for part in steps.iter_mut().flat_map(BatchStep::parts_mut) {
         if let BatchStep::Command(request) = part {
-            match shared.logins.recheck(session, request) {
-                Ok(()) => request.grant = None,
-                Err(denied) => refuse(&shared.stats, session, part, denied, started.elapsed()),
-            }
+            request.grant = None;
         }
     }
+}
+
+/// Refuses the requests that a change of the user has made forbidden, and returns whether there are
+/// any. As in Redis, one in a transaction fails alone.
+#[inline]
+fn refuse_denied(shared: &Shared, session: &mut Session, steps: &mut [BatchStep]) -> bool {
+    session.refresh_login();
+    let mut has_denials = false;
+    for part in steps.iter_mut().flat_map(BatchStep::parts_mut) {
+        if let Some(request) = part.request()
+            && let Err(denied) = shared.logins.recheck(session, request)
+        {
+            refuse(&shared.stats, session, part, denied, Duration::ZERO);
+            has_denials = true;
+        }
+    }
+    has_denials
 }

@@ -22,7 +22,7 @@ pub(super) enum Segment {
     Proposal(usize),
     /// Reads in one database, and known replies. They share a view.
     Reads(usize),
-    /// A local command, or a transaction without writes.
+    /// A local or blocking command, or a transaction without writes.
     Single,
 }
 

@@ -6,8 +6,8 @@ use crate::server::proposed::Extent;
 pub(super) struct StepWindow {
     /// A few more than last fitted into the work of an entry. It outlasts the batch.
     by_work: usize,
-    /// Shrinks with each large read of this batch.
-    by_reads: usize,
+    /// Shrinks with each step of this batch that apply leaves out.
+    by_left_out: usize,
     /// `None` before the first proposal of a batch.
     is_heavy: Option<bool>,
     has_fitted: bool,
@@ -17,7 +17,7 @@ impl StepWindow {
     pub(super) fn new() -> Self {
         StepWindow {
             by_work: usize::MAX,
-            by_reads: usize::MAX,
+            by_left_out: usize::MAX,
             is_heavy: None,
             has_fitted: false,
         }
@@ -33,7 +33,7 @@ impl StepWindow {
     /// How many of the `ready` steps to propose, and whether they are heavy; see `Group::is_heavy`.
     pub(super) fn next(&mut self, ready: usize) -> (usize, bool) {
         let is_heavy = *self.is_heavy.get_or_insert(ready > self.by_work);
-        (ready.min(self.by_work).min(self.by_reads), is_heavy)
+        (ready.min(self.by_work).min(self.by_left_out), is_heavy)
     }
 
     pub(super) fn record(&mut self, extent: &Extent, proposed: usize, executed: usize) {
@@ -47,16 +47,20 @@ impl StepWindow {
                 }
                 self.has_fitted = true;
                 self.by_work = self.by_work.max(proposed + growth + 1);
-                self.by_reads = self.by_reads.saturating_mul(2);
+                self.by_left_out = self.by_left_out.saturating_mul(2);
             }
             Extent::Part => {
                 self.by_work = executed.max(1);
                 self.is_heavy = Some(true);
                 self.has_fitted = false;
             }
-            // A single large read costs no further proposal.
-            Extent::BeforeRead if self.by_reads == usize::MAX => self.by_reads = proposed,
-            Extent::BeforeRead => self.by_reads = (self.by_reads / 2).max(2 * executed + 2),
+            // A single one costs no further proposal.
+            Extent::BeforeLeftOutStep if self.by_left_out == usize::MAX => {
+                self.by_left_out = proposed
+            }
+            Extent::BeforeLeftOutStep => {
+                self.by_left_out = (self.by_left_out / 2).max(2 * executed + 2)
+            }
         }
     }
 }

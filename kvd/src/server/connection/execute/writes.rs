@@ -19,11 +19,9 @@ use crate::server::writes::{Division, LoggedRequest, Writer};
 pub(super) struct StepProposer {
     writer: Arc<Writer>,
     window: StepWindow,
-    /// The client uses PUBLISH, which the messages of its scripts must not overtake.
-    has_published: bool,
     /// See [`ProposalRules::marks_steps`].
     marks_steps: bool,
-    is_before_large_read: bool,
+    has_left_out_step: bool,
 }
 
 impl StepProposer {
@@ -31,22 +29,20 @@ impl StepProposer {
         StepProposer {
             writer,
             window: StepWindow::new(),
-            has_published: false,
             marks_steps: false,
-            is_before_large_read: false,
+            has_left_out_step: false,
         }
     }
 
     /// A batch without writes has no `rules`.
-    pub(super) fn begin_batch(&mut self, steps: &[BatchStep], rules: Option<&ProposalRules<'_>>) {
+    pub(super) fn begin_batch(&mut self, rules: Option<&ProposalRules<'_>>) {
         self.window.begin_batch();
-        self.has_published |= steps.iter().any(|step| step.messages().next().is_some());
         self.marks_steps = rules.is_some_and(|rules| rules.marks_steps);
     }
 
-    /// Whether apply has found the next step too large for the log.
-    pub(super) fn take_is_before_large_read(&mut self) -> bool {
-        std::mem::take(&mut self.is_before_large_read)
+    /// Whether apply has left the next step out. A read must then execute outside the log.
+    pub(super) fn take_has_left_out_step(&mut self) -> bool {
+        std::mem::take(&mut self.has_left_out_step)
     }
 
     /// Proposes the first of `steps`, as many as are likely to fit into an entry.
@@ -71,7 +67,7 @@ impl StepProposer {
         let executed = covered_steps(steps, replies.len());
         self.window
             .record(&extent, proposed, logged(&steps[..executed]).count());
-        self.is_before_large_read = extent == Extent::BeforeRead;
+        self.has_left_out_step = extent == Extent::BeforeLeftOutStep;
         Ok(Executed {
             steps: executed,
             replies,
@@ -88,8 +84,15 @@ impl StepProposer {
     ) -> (SmallVec<[LoggedRequest<'s>; 4]>, Division) {
         let mut requests = SmallVec::<[LoggedRequest<'s>; 4]>::with_capacity(count);
         let mut needs_marks = false;
-        for step in logged(steps).take(count) {
-            let mut mark = self.first_mark(step);
+        let mut follows_message = false;
+        let marked = steps.iter().filter_map(|step| {
+            let marked = step
+                .has_commands()
+                .then(|| (step, self.first_mark(step, follows_message)));
+            follows_message |= step.publishes();
+            marked
+        });
+        for (step, mut mark) in marked.take(count) {
             let is_transaction = matches!(step, BatchStep::Transaction(_));
             needs_marks |= mark != StepMark::Begins || is_transaction && count > 1;
             for request in step.commands() {
@@ -110,14 +113,14 @@ impl StepProposer {
         (requests, division)
     }
 
-    fn first_mark(&self, step: &BatchStep) -> StepMark {
-        if step.writes() {
-            if self.marks_steps && self.has_published && step.commands().any(Request::runs_script) {
-                return StepMark::BeginsReturningMessages;
-            }
-            return StepMark::Begins;
-        }
+    fn first_mark(&self, step: &BatchStep, follows_message: bool) -> StepMark {
+        let runs_script =
+            |step: &BatchStep| self.marks_steps && step.commands().any(Request::runs_script);
+        let mut after_own_message = step.parts().iter().skip_while(|part| !part.publishes());
         match step {
+            _ if after_own_message.any(runs_script) => StepMark::BeginsReturningMessages,
+            _ if follows_message && runs_script(step) => StepMark::BeginsAfterMessage,
+            _ if step.writes() => StepMark::Begins,
             // A point read costs no more than the write of its value.
             BatchStep::Command(request) if !request.is_costly_read() => StepMark::Begins,
             _ => StepMark::BeginsBoundedRead,
