@@ -2,6 +2,7 @@
 
 use std::net::Shutdown;
 
+use kvd::raft::transport::Limits;
 use kvd_tests::{Client, Node, cluster, leader, shared, until};
 
 use crate::cluster::hazards::proxied::{SMALL_LOG, Wired};
@@ -17,13 +18,13 @@ fn with_cluster(size: usize, test: impl FnOnce(&mut [Node])) {
     test(&mut nodes);
 }
 
-fn until_blocked(node: &Node, clients: u64) {
+pub(super) fn until_blocked(node: &Node, clients: u64) {
     until("the number of blocked clients is reached", || {
         node.info_number("blocked_clients") == clients
     });
 }
 
-fn blocked(node: &Node, requests: &str) -> Client {
+pub(super) fn blocked(node: &Node, requests: &str) -> Client {
     let (mut client, before) = (node.client(), node.info_number("blocked_clients"));
     client.say(requests);
     until_blocked(node, before + 1);
@@ -102,7 +103,7 @@ fn only_useful_attempts_enter_the_log() {
         assert_eq!(log_length(node), before);
         client.asks("RPUSH q x", "1");
         until_blocked(node, 199);
-        assert_eq!(log_length(node), before + 2);
+        assert_eq!(log_length(node), before + 1);
         client.asks(&format!("RPUSH q{}", " x".repeat(199)), "199");
         waiters.iter_mut().for_each(|waiter| waiter.hears("[q x]"));
         assert!(log_length(node) < before + 150, "attempts share entries");
@@ -252,7 +253,7 @@ fn a_stored_timeout_ends_every_try_of_its_request() {
         let before = log_length(&nodes[0]);
         client.asks("RPUSH q x", "1");
         younger.hears("[q x]");
-        assert_eq!(log_length(&nodes[0]), before + 2);
+        assert_eq!(log_length(&nodes[0]), before + 1);
         client.asks(&format!("{once} BLPOP q 600"), "*nil");
     });
 }
@@ -310,6 +311,10 @@ fn an_element_that_arrives_in_a_snapshot_wakes_a_waiter() {
     let mut waiter = blocked(&nodes[2], "BLPOP q 0");
     let installed = nodes[2].info_number("raft_snapshots_installed");
     wired.cut_off(2);
+    // The cut link delivers the appends in flight later, so the push must not be among them.
+    for _ in 0..2 * Limits::default().appends_in_flight_max {
+        client.asks("SET filler x", "OK");
+    }
     client.asks("RPUSH q x", "1");
     let pushed = log_length(&nodes[0]);
     until("the push is purged from the log", || {

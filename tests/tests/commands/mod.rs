@@ -3,6 +3,8 @@
 pub(crate) mod acl;
 pub(crate) mod blocking;
 pub(crate) mod clients;
+mod commit_table;
+mod commits;
 pub(crate) mod connections;
 pub(crate) mod data_types;
 pub(crate) mod databases;

@@ -1,0 +1,289 @@
+//! How many log entries pipelines and blocked clients take, and where apply cuts a batch.
+
+use kvd::resp::Reply;
+use kvd_tests::{Client, Node, cluster_with, leader, request, shared, until};
+
+use super::blocking::{blocked, until_blocked};
+use crate::dialogue::Dialogue as _;
+
+/// Runs `test` with the leader, and with each kind of node as the clients' own.
+fn on_leader_and_follower(flags: &[&str], test: impl Fn(&Node, &Node)) {
+    let _shared = shared();
+    let temp = tempfile::tempdir().unwrap();
+    let nodes = cluster_with(temp.path(), &["redb", "sled"], flags);
+    let first = leader(&nodes);
+    for node in &nodes {
+        node.client().asks("FLUSHALL; DBSIZE", "OK; 0");
+        // The node has applied the feature level once it has passed a barrier.
+        node.client().asks("EXISTS a", "0");
+        test(&nodes[first], node);
+    }
+    kvd_tests::assert_equal_replicas(&nodes);
+}
+
+/// The entries and the commands that `action` takes.
+fn logged_by(leader: &Node, action: impl FnOnce()) -> [u64; 2] {
+    let fields = ["raft_proposed_entries", "raft_proposed_commands"];
+    let before = fields.map(|field| leader.info_number(field));
+    action();
+    [0, 1].map(|n| leader.info_number(fields[n]) - before[n])
+}
+
+fn entries_of(leader: &Node, action: impl FnOnce()) -> u64 {
+    logged_by(leader, action)[0]
+}
+
+fn twenty(text: &str) -> String {
+    [text; 20].join("; ")
+}
+
+const MIXES: [(&str, &str); 6] = [
+    ("MULTI; SET a 1; INCR a; EXEC", "OK; QUEUED; QUEUED; [OK 2]"),
+    ("SET a 1; PUBLISH c m", "OK; 0"),
+    ("HMSET h f v; HGETALL h", "OK; [f v]"),
+    ("SET a 1; MULTI; GET a; EXEC", "OK; OK; QUEUED; [1]"),
+    ("SET a 1; SELECT 1; GET a; SELECT 0", "OK; OK; nil; OK"),
+    (
+        r#"PUBLISH c m; EVAL "return redis.call('del','x')" 0"#,
+        "0; 0",
+    ),
+];
+
+#[test]
+fn a_mixed_pipeline_takes_one_entry_from_level_12_on() {
+    for (level, entries) in [("12", 1), ("11", 20)] {
+        on_leader_and_follower(&["--max-feature-level", level], |leader, node| {
+            let mut client = node.client();
+            for (requests, replies) in MIXES {
+                let taken = entries_of(leader, || client.asks(&twenty(requests), &twenty(replies)));
+                assert_eq!(taken, entries, "{requests}");
+            }
+        });
+    }
+}
+
+#[test]
+fn a_batch_takes_all_that_the_socket_holds() {
+    let _shared = shared();
+    let temp = tempfile::tempdir().unwrap();
+    let mut node = Node::new(temp.path(), "node0", "redb");
+    node.start();
+    let mut client = node.client();
+    client.asks("SET a 1", "OK");
+    let entries = entries_of(&node, || {
+        node.pause();
+        client
+            .send_raw(&request(&["SET", "a", &"x".repeat(2000)]).repeat(20))
+            .unwrap();
+        node.resume();
+        client.hears(&twenty("OK"));
+    });
+    assert_eq!(entries, 1);
+}
+
+fn hears_elements(client: &mut Client, count: usize) {
+    let reply = client.receive().unwrap();
+    assert!(matches!(&reply, Reply::Array(all) if all.len() == count));
+}
+
+#[test]
+fn a_large_read_leaves_the_entry_and_keeps_its_place() {
+    on_leader_and_follower(&[], |leader, node| {
+        let mut client = node.client();
+        let push = [vec!["RPUSH", "long"], vec!["element"; 10_000]].concat();
+        assert_eq!(client.call(&push), Reply::Int(10_000));
+        // A script makes the leader run the batch before its append.
+        for pop in ["LPOP long", r#"EVAL "return redis.call('lpop','long')" 0"#] {
+            let entries = entries_of(leader, || {
+                client.say(&format!(
+                    "LRANGE long 0 -1; {pop}; LRANGE long 0 -1; RPUSH long element"
+                ));
+                hears_elements(&mut client, 10_000);
+                client.hears("element");
+                hears_elements(&mut client, 9_999);
+                client.hears("10000");
+            });
+            assert_eq!(entries, 3, "{pop}");
+        }
+        // Its work counts, and not the size of its key or of its reply.
+        for (read, reply, entries) in [
+            ("LRANGE long 5 5", "[element]", 1),
+            ("LCS x x LEN", "1000", 2),
+        ] {
+            let requests = format!("SET x {}; {read}; DEL x", "x".repeat(1000));
+            assert_eq!(
+                entries_of(leader, || client
+                    .asks(&requests, &format!("OK; {reply}; 1"))),
+                entries
+            );
+        }
+        // The rest of a pipeline is not logged again after each cut.
+        let [_, commands] = logged_by(leader, || {
+            let set = format!("SET x {}", "x".repeat(600));
+            client.asks(&set, "OK");
+            client.asks(&twenty("SET a 1; LCS x x LEN"), &twenty("OK; 600"));
+        });
+        assert!(commands < 200, "{commands}");
+    });
+}
+
+#[test]
+fn a_keyspace_event_does_not_overtake_an_earlier_message() {
+    on_leader_and_follower(&[], |_, node| {
+        let mut subscriber = node.client();
+        subscriber.asks(
+            "CONFIG SET notify-keyspace-events K$; PSUBSCRIBE *b",
+            "OK; [psubscribe *b 1]",
+        );
+        node.client()
+            .asks("SET a 1; PUBLISH b m; SET b 1", "OK; 1; OK");
+        subscriber.hears("[pmessage *b b m]; [pmessage *b __keyspace@0__:b set]");
+    });
+}
+
+#[test]
+fn a_job_reaches_its_worker_in_the_entry_of_its_push() {
+    let script = r#"EVAL "return redis.call('zadd',KEYS[1],1,'j')" 1 z"#;
+    let read_group = "XREADGROUP GROUP g c BLOCK 0 STREAMS s >";
+    on_leader_and_follower(&[], |leader, node| {
+        let mut client = node.client();
+        client.asks("XGROUP CREATE s g $ MKSTREAM", "OK");
+        for (wait, push, pushed, job) in [
+            ("BLPOP other q 0", "RPUSH q j", "1", "[q j]"),
+            (
+                "BRPOP q 0",
+                "MULTI; SET a 1; LPUSH q j; EXEC",
+                "OK; QUEUED; QUEUED; [OK 1]",
+                "[q j]",
+            ),
+            ("BLMPOP 0 1 q LEFT", "LPUSH q j", "1", "[q [j]]"),
+            ("BLMOVE q done LEFT LEFT 0", "LPUSH q j", "1", "j"),
+            ("BRPOPLPUSH q done 0", "LMOVE done q LEFT LEFT", "j", "j"),
+            ("BZPOPMAX z 0", "ZADD z 1 j", "1", "[z j 1]"),
+            ("BZMPOP 0 1 z MIN", "ZINCRBY z 1 j", "1", "[z [[j 1]]]"),
+            ("BZPOPMIN z 0", script, "1", "[z j 1]"),
+            (read_group, "XADD s 1 f v", "1-0", "[[s [[1-0 [f v]]]]]"),
+        ] {
+            let mut worker = blocked(node, wait);
+            let entries = entries_of(leader, || {
+                client.asks(push, pushed);
+                client.asks("EXISTS q z", "0");
+                worker.hears(job);
+            });
+            assert_eq!(entries, 1, "{wait}");
+            until_blocked(node, 0);
+        }
+    });
+}
+
+#[test]
+fn waiters_keep_their_order_when_a_write_brings_less_or_more_than_expected() {
+    on_leader_and_follower(&[], |leader, node| {
+        let mut workers: Vec<Client> = (0..5).map(|_| blocked(node, "BLPOP q 0")).collect();
+        let mut client = node.client();
+        client.asks("RPUSHX q none", "0");
+        client.asks(
+            "MULTI; RPUSH q none; SET q text; EXEC",
+            "OK; QUEUED; QUEUED; [1 OK]",
+        );
+        client.asks("DEL q", "1");
+        assert_eq!(
+            logged_by(leader, || client.asks("RPUSH q 0 1", "2")),
+            [1, 3]
+        );
+        client.asks(
+            r#"EVAL "return redis.call('rpush',KEYS[1],2,3,4)" 1 q"#,
+            "3",
+        );
+        client.asks("LLEN q", "0");
+        for (n, worker) in workers.iter_mut().enumerate() {
+            worker.hears(&format!("[q {n}]"));
+        }
+    });
+}
+
+#[test]
+fn an_attempt_on_a_job_that_is_there_needs_no_barrier() {
+    let _shared = shared();
+    let temp = tempfile::tempdir().unwrap();
+    let nodes = cluster_with(temp.path(), &["redb"; 2], &["--election-timeout", "5s"]);
+    let first = leader(&nodes);
+    let mut client = nodes[first].client();
+    client.asks("RPUSH q j", "1");
+    let before = nodes[first].info_number("raft_proposed_commands");
+    nodes[1 - first].pause();
+    client.say("BRPOP q 0");
+    until("the attempt is appended", || {
+        nodes[first].info_number("raft_proposed_commands") > before
+    });
+    nodes[1 - first].resume();
+    client.hears("[q j]");
+}
+
+#[test]
+fn a_script_that_publishes_waits_for_an_earlier_message_and_runs_once() {
+    let script = r#"EVAL "redis.call('publish','c',redis.call('incr','n'))" 0"#;
+    on_leader_and_follower(&[], |leader, node| {
+        let mut subscriber = node.client();
+        subscriber.asks("SUBSCRIBE c", "[subscribe c 1]");
+        let mut client = node.client();
+        let requests = format!("INCR n; PUBLISH c a; MULTI; INCR n; {script}; EXEC; GET n");
+        let replies = "1; 1; OK; QUEUED; QUEUED; [2 nil]; 3";
+        assert_eq!(entries_of(leader, || client.asks(&requests, replies)), 2);
+        subscriber.hears("[message c a]; [message c 3]");
+        client.asks(
+            &format!("MULTI; PUBLISH c b; {script}; EXEC"),
+            "OK; QUEUED; QUEUED; [1 nil]",
+        );
+        subscriber.hears("[message c b]; [message c 4]");
+    });
+}
+
+/// Sends `requests` behind replies that the client does not read yet, and runs `meanwhile` while the
+/// connection is stuck in their batch.
+fn behind_unread_replies(
+    node: &Node,
+    client: &mut Client,
+    requests: &str,
+    meanwhile: impl FnOnce(),
+) {
+    assert_eq!(
+        node.client().call(&["SET", "big", &"x".repeat(2 << 20)]),
+        Reply::Ok
+    );
+    // KEYS keeps the reads out of the entry.
+    client.say(&format!("{}; KEYS none; {requests}", twenty("GET big")));
+    client.receive().unwrap();
+    meanwhile();
+    for _ in 0..20 {
+        assert!(!client.receive().unwrap().is_error());
+    }
+}
+
+#[test]
+fn the_rest_of_a_batch_obeys_a_new_pause_and_a_changed_user() {
+    let _shared = shared();
+    let temp = tempfile::tempdir().unwrap();
+    let mut node = Node::new(temp.path(), "node0", "redb");
+    node.start();
+    let mut admin = node.client();
+    let mut client = node.client();
+    admin.asks("ACL SETUSER u on nopass ~* +@all", "OK");
+    client.asks("AUTH u any", "OK");
+
+    behind_unread_replies(
+        &node,
+        &mut client,
+        "MULTI; ACL SETUSER u +@all; EXEC",
+        || {
+            admin.asks("ACL SETUSER u -acl", "OK");
+        },
+    );
+    client.hears("OK; QUEUED; [-NOPERM]");
+
+    behind_unread_replies(&node, &mut client, "INCR n", || {
+        admin.asks("CLIENT PAUSE 600000 WRITE", "OK")
+    });
+    admin.asks("GET n; CLIENT UNPAUSE", "nil; OK");
+    client.hears("1");
+}
