@@ -17,6 +17,7 @@ pub(crate) mod large_replies;
 pub(crate) mod limits;
 pub(crate) mod node_commands;
 pub(crate) mod notifications;
+mod pipelines;
 pub(crate) mod push;
 pub(crate) mod redis_version;
 pub(crate) mod rewrites;
