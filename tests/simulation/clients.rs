@@ -9,6 +9,7 @@ use kvd::env::{Net, Random, Stream};
 use kvd::resp::{Reply, ReplyDecoder};
 use kvd_tests::history::{self, Op, PAIR, Record};
 use kvd_tests::lease::Lease;
+use kvd_tests::request;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
@@ -33,12 +34,21 @@ impl Client {
 
     /// `None` if the connection is lost or the call times out.
     pub(crate) async fn call(&mut self, args: &[&str]) -> Option<Reply> {
-        let mut request = format!("*{}\r\n", args.len());
-        for arg in args {
-            request += &format!("${}\r\n{arg}\r\n", arg.len());
-        }
+        self.send(&request(args)).await?;
+        self.receive().await
+    }
+
+    /// Sends requests without waiting for their replies.
+    pub(crate) async fn send(&mut self, bytes: &[u8]) -> Option<()> {
+        timeout(PATIENCE, self.stream.write_all(bytes))
+            .await
+            .ok()?
+            .ok()
+    }
+
+    /// The next reply; `None` if the connection is lost or stays silent.
+    pub(crate) async fn receive(&mut self) -> Option<Reply> {
         timeout(PATIENCE, async {
-            self.stream.write_all(request.as_bytes()).await.ok()?;
             let mut buffer = [0; 4096];
             loop {
                 if let Some(reply) = self.decoder.next().ok()? {

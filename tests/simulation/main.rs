@@ -8,6 +8,7 @@
 //! cargo test --workspace --test simulation -- --seed 42     one seed, with its events
 //! KVD_PLANT=early-sync cargo test ... -- --seed 42          the same with an injected bug
 //! cargo test ... -- --seed 42 --scripts                     one seed of the scripts scenario
+//! cargo test ... -- --seed 42 --pipelines                   one seed of mixed pipelines
 //! cargo test ... -- --seed 42 --shards                      one seed of the shards scenario
 //! cargo test ... -- --seed 42 --shard-changes               the same with an operator's changes
 //! cargo test ... -- --seed 42 --liveness                    one seed of slow and hung calls
@@ -31,6 +32,7 @@ mod disk;
 mod engine;
 mod liveness;
 mod net;
+mod pipelines;
 mod run;
 mod scripts;
 mod shards;
@@ -56,6 +58,9 @@ const SHARDS_EVERY: u64 = 3;
 
 /// The same for the liveness scenario, in which a seed's parity sets the number of voters.
 const LIVENESS_EVERY: u64 = 7;
+
+/// One seed in this many also runs mixed pipelines. It is odd, so that both kinds of link occur.
+const PIPELINES_EVERY: u64 = 3;
 
 /// Seeds of which one must show an injected bug.
 const PLANTED_SEEDS: u64 = 200;
@@ -253,7 +258,7 @@ fn all(part: Part) -> ExitCode {
 }
 
 /// The scenarios of a seed, and how often each runs: a second run checks determinism.
-fn scenarios(seed: u64, first: u64) -> [(Scenario, usize); 5] {
+fn scenarios(seed: u64, first: u64) -> [(Scenario, usize); 6] {
     let every = |seeds: u64| usize::from((seed - first).is_multiple_of(seeds));
     // Only even seeds run all workloads.
     let is_first_even = seed == first.next_multiple_of(2);
@@ -264,6 +269,7 @@ fn scenarios(seed: u64, first: u64) -> [(Scenario, usize); 5] {
         ),
         (Scenario::ShardChanges, every(SHARDS_EVERY)),
         (Scenario::Liveness, every(LIVENESS_EVERY)),
+        (Scenario::Pipelines, every(PIPELINES_EVERY)),
         (Scenario::Scripts, every(SCRIPTS_EVERY)),
         (Scenario::RandomFaults, 1 + usize::from(is_first_even)),
     ]

@@ -1,6 +1,6 @@
 //! The simulated network: streams that can be delayed, partitioned and reset.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io;
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
@@ -14,8 +14,14 @@ use tokio::time::{Instant, sleep, sleep_until};
 /// The size of a socket's buffer.
 const BUFFER_BYTES: usize = 64 << 10;
 
+/// The chunks that travel on a long link at a time. Other links carry one.
+const CHUNKS_IN_FLIGHT: usize = 32;
+
 /// A network endpoint: a node or a client.
 pub(crate) type Place = usize;
+
+/// The place that asks for INFO, which has figures of the real machine and so is not hashed.
+pub(crate) const MONITOR: Place = 99;
 
 type Door = mpsc::UnboundedSender<(Stream, String)>;
 
@@ -29,6 +35,8 @@ pub(crate) struct Wires {
     doors: Mutex<BTreeMap<String, (Place, Door)>>,
     /// The blocked directions, as (from, to).
     cut: watch::Sender<BTreeSet<(Place, Place)>>,
+    /// The additional delay of each long link, by (from, to).
+    latencies: Mutex<BTreeMap<(Place, Place), Duration>>,
     /// The tasks that carry each connection's bytes.
     carriers: Mutex<Vec<(Place, Place, AbortHandle)>>,
     random: Random,
@@ -43,6 +51,7 @@ impl Wires {
         Arc::new(Wires {
             doors: Mutex::default(),
             cut: watch::Sender::new(BTreeSet::new()),
+            latencies: Mutex::default(),
             carriers: Mutex::default(),
             random,
             hash: Mutex::new(0xcbf2_9ce4_8422_2325),
@@ -57,6 +66,14 @@ impl Wires {
             wires: self.clone(),
             place,
         })
+    }
+
+    /// Delays both directions of all later connections among the first `places`.
+    pub(crate) fn lengthen(&self, places: usize, latency: Duration) {
+        let mut latencies = self.latencies.lock().unwrap();
+        for from in 0..places {
+            latencies.extend((0..places).map(|to| ((from, to), latency)));
+        }
     }
 
     /// Blocks one direction until it is healed. Bytes sent meanwhile are held.
@@ -126,14 +143,32 @@ impl Wires {
         hashes_bytes: bool,
     ) {
         let mut buffer = vec![0; BUFFER_BYTES];
-        while let Ok(count @ 1..) = source.read(&mut buffer).await {
-            sleep_until(Instant::now() + self.delay()).await;
-            self.open(from, to).await;
-            self.note(from, to, if hashes_bytes { &buffer[..count] } else { &[] });
-            if let Some(observer) = &mut observer {
-                observer(&buffer[..count]);
+        let latency = self.latencies.lock().unwrap().get(&(from, to)).copied();
+        let chunks_max = latency.map_or(1, |_| CHUNKS_IN_FLIGHT);
+        let mut in_flight = VecDeque::new();
+        let mut is_open = true;
+        while is_open || !in_flight.is_empty() {
+            let arrival = in_flight.front().map(|(arrival, _)| *arrival);
+            tokio::select! {
+                biased;
+                () = sleep_until(arrival.unwrap_or(self.began)), if arrival.is_some() => {}
+                read = source.read(&mut buffer), if is_open && in_flight.len() < chunks_max => {
+                    if let Ok(count @ 1..) = read {
+                        let arrival = Instant::now() + latency.unwrap_or_default() + self.delay();
+                        in_flight.push_back((arrival, buffer[..count].to_vec()));
+                    } else {
+                        is_open = false;
+                    }
+                    continue;
+                }
             }
-            if sink.write_all(&buffer[..count]).await.is_err() {
+            let (_, chunk) = in_flight.pop_front().expect("a chunk has arrived");
+            self.open(from, to).await;
+            self.note(from, to, if hashes_bytes { &chunk } else { &[] });
+            if let Some(observer) = &mut observer {
+                observer(&chunk);
+            }
+            if sink.write_all(&chunk).await.is_err() {
                 return;
             }
         }
@@ -149,7 +184,7 @@ impl Wires {
         let observer = self.tap.get().and_then(|tap| tap(from, to));
         // Only the connections between shards are tapped. Their answers hold the free space of the real
         // disk, so just their timing is reproducible.
-        let hashes_answers = observer.is_none();
+        let hashes_answers = observer.is_none() && from != MONITOR;
         // These tasks belong to no node, so that they survive a crash.
         let there = tokio::spawn(
             self.clone()

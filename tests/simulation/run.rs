@@ -7,6 +7,7 @@ use std::time::Duration;
 use kvd::env::Random;
 use kvd::resp::Reply;
 use kvd_tests::history::{Op, Record, keys};
+use kvd_tests::workloads::pipelines::CLIENTS as PIPELINE_CLIENTS;
 use tokio::time::{Instant, sleep, timeout};
 use tracing_subscriber::filter::Targets;
 use tracing_subscriber::layer::{Layer as _, SubscriberExt as _};
@@ -14,7 +15,8 @@ use tracing_subscriber::util::SubscriberInitExt as _;
 
 use crate::clients::{self, Client};
 use crate::collections::Collections;
-use crate::net::Wires;
+use crate::net::{MONITOR, Wires};
+use crate::pipelines::PipelineLoad;
 use crate::world::{MEMBERS, World, client_addr, name, raft_addr, say};
 use crate::{liveness, scripts, shards};
 
@@ -144,16 +146,26 @@ pub(crate) async fn form_cluster(wires: &Arc<Wires>, count: usize) -> Result<(),
     Ok(())
 }
 
-async fn live(seed: u64) -> Result<String, String> {
+async fn live(seed: u64, scenario: Scenario) -> Result<String, String> {
     let temp = tempfile::tempdir().map_err(|error| error.to_string())?;
     let random = Random::from_seed(seed);
     let wires = Wires::new(Random::from_seed(random.next()));
+    let has_long_links = scenario == Scenario::Pipelines && !seed.is_multiple_of(4);
+    if has_long_links {
+        wires.lengthen(MEMBERS, Duration::from_millis(10 + random.next() % 15));
+    }
     let mut world = World::new(&random, wires.clone(), temp);
     world.start_all().await?;
     world.look()?;
     let calm = Random::from_seed(random.next());
+    let pipelines = match scenario {
+        Scenario::Pipelines => Some(PipelineLoad::create(&wires.at(ADMIN), 0).await?),
+        _ => None,
+    };
     // Even seeds leave the strings to one client, and run the other workloads instead.
-    let (string_clients, collections) = if seed.is_multiple_of(2) {
+    let (string_clients, collections) = if pipelines.is_some() {
+        (1, None)
+    } else if seed.is_multiple_of(2) {
         (1, Some(Collections::create(&wires.at(ADMIN), 0).await?))
     } else {
         (CLIENTS, None)
@@ -180,6 +192,15 @@ async fn live(seed: u64) -> Result<String, String> {
         clients.extend((0..CLIENTS).map(|id| {
             let (net, random) = (wires.at(ADMIN + 1 + id), Random::from_seed(random.next()));
             tokio::spawn(collections.clone().run(id, net, stop.clone(), random))
+        }));
+    }
+    if let Some(pipelines) = &pipelines {
+        let monitor = pipelines.clone().monitor(wires.at(MONITOR), stop.clone());
+        clients.push(tokio::spawn(monitor));
+        clients.extend((0..PIPELINE_CLIENTS).map(|id| {
+            let net = wires.at(ADMIN + 1 + id);
+            let random = Random::from_seed(random.next());
+            tokio::spawn(pipelines.clone().run(id, net, stop.clone(), random))
         }));
     }
     let asking = tokio::spawn(clients::ask_who_is_back(
@@ -209,6 +230,9 @@ async fn live(seed: u64) -> Result<String, String> {
         Ok::<(), String>(())
     });
     let faults = async {
+        if has_long_links && let Some(pipelines) = &pipelines {
+            pipelines.await_overlap().await?;
+        }
         let until = Instant::now() + FAULT_TIME;
         while Instant::now() < until {
             sleep(Duration::from_millis(50 + calm.next() % 1200)).await;
@@ -252,11 +276,19 @@ async fn live(seed: u64) -> Result<String, String> {
         " {EXERCISED}crash-with-deltas={}",
         world.crashes_with_deltas
     );
+    let member = usize::from(world.outside == Some(0));
+    let mut counts = Vec::new();
     if let Some(collections) = &collections {
-        let member = usize::from(world.outside == Some(0));
-        for (workload, count) in collections.check(&wires.at(ADMIN), member).await? {
-            exercised += &format!(" {EXERCISED}{workload}={count}");
+        counts.extend(collections.check(&wires.at(ADMIN), member).await?);
+    }
+    if let Some(pipelines) = &pipelines {
+        counts.extend(pipelines.check(&wires.at(ADMIN), member).await?);
+        if has_long_links {
+            counts.push(("overlapped-entries", pipelines.overlapped()));
         }
+    }
+    for (workload, count) in counts {
+        exercised += &format!(" {EXERCISED}{workload}={count}");
     }
     world.look()?;
     let record = record.lock().unwrap();
@@ -277,6 +309,8 @@ async fn live(seed: u64) -> Result<String, String> {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Scenario {
     RandomFaults,
+    /// Random faults under mixed pipelines. Three seeds in four have long links between members.
+    Pipelines,
     /// See [`scripts`].
     Scripts,
     /// See [`shards`].
@@ -291,7 +325,8 @@ pub(crate) enum Scenario {
 
 impl Scenario {
     /// Each with its command-line option, except the default.
-    pub(crate) const OPTIONS: [(Scenario, &str); 5] = [
+    pub(crate) const OPTIONS: [(Scenario, &str); 6] = [
+        (Scenario::Pipelines, "--pipelines"),
         (Scenario::Liveness, "--liveness"),
         (Scenario::Scripts, "--scripts"),
         (Scenario::Shards, "--shards"),
@@ -327,7 +362,7 @@ pub(crate) fn run(seed: u64, scenario: Scenario) -> Result<String, String> {
         .build()
         .map_err(|error| error.to_string())?;
     match scenario {
-        Scenario::RandomFaults => runtime.block_on(live(seed)),
+        Scenario::RandomFaults | Scenario::Pipelines => runtime.block_on(live(seed, scenario)),
         Scenario::Liveness => runtime.block_on(liveness::run(seed)),
         Scenario::Scripts => runtime.block_on(scripts::run(seed, discards)),
         Scenario::Shards => runtime.block_on(shards::run(seed, shards::Plan::Faults)),

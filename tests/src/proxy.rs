@@ -59,9 +59,15 @@ pub struct Wires {
     troubles: Mutex<BTreeMap<(Id, Id), Trouble>>,
     sources: Mutex<BTreeMap<IpAddr, Arc<Mutex<Id>>>>,
     changed: Condvar,
+    latency: Mutex<Duration>,
 }
 
 impl Wires {
+    /// Delays each direction of every link. This is no fault, so healing keeps it.
+    pub fn set_latency(&self, latency: Duration) {
+        *self.latency.lock().unwrap() = latency;
+    }
+
     /// Injects a fault on the link from one node to another until it is healed.
     pub fn trouble(&self, from: Id, to: Id, trouble: Trouble) {
         self.troubles.lock().unwrap().insert((from, to), trouble);
@@ -171,6 +177,8 @@ impl Wires {
                     Some(Trouble::Lossy(of)) if number.is_multiple_of(of) => break,
                     _ => {}
                 }
+                let latency = *self.latency.lock().unwrap();
+                std::thread::sleep(latency.saturating_sub(at.elapsed()));
                 if sink.write_all(&chunk).is_err() {
                     break;
                 }

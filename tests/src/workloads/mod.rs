@@ -9,6 +9,7 @@ mod bank;
 mod delivery;
 mod exchange;
 mod lock;
+pub mod pipelines;
 mod queues;
 mod registers;
 mod stream;

@@ -14,6 +14,7 @@ use rand::{Rng as _, SeedableRng as _};
 
 use super::collections::Collections;
 use super::documents::Author;
+use super::pipelines::PipelineLoad;
 use super::report::Report;
 
 /// A client switches to another node after this long without a reply.
@@ -38,6 +39,8 @@ pub(super) struct Shared<'a> {
     pub(super) record: Mutex<Record>,
     /// The workloads on collections and scripts, if they run too.
     pub(super) collections: Option<&'a Collections>,
+    /// The mixed pipelines, if they run too.
+    pub(super) pipelines: Option<&'a PipelineLoad>,
     /// The clients that write and query indexed documents.
     pub(super) authors: &'a [Mutex<Author>],
     pub(super) report: &'a Mutex<Report>,
@@ -52,6 +55,7 @@ impl<'a> Shared<'a> {
             addrs,
             record: Mutex::default(),
             collections: None,
+            pipelines: None,
             authors: &[],
             report,
             stop: AtomicBool::new(false),

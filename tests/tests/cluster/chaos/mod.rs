@@ -11,6 +11,7 @@ mod documents;
 mod faults;
 mod liveness;
 mod membership;
+mod pipelines;
 mod report;
 
 use std::any::Any;
@@ -24,6 +25,7 @@ use std::time::{Duration, Instant};
 use kvd::outcome::Fate;
 use kvd::resp::Reply;
 use kvd_tests::history::{self, Op, Record, keys};
+use kvd_tests::workloads::pipelines::CLIENTS as PIPELINE_CLIENTS;
 use kvd_tests::{
     Node, alone, assert_equal_replicas, env_number, leader, leave_out, pause, repository, until,
 };
@@ -36,6 +38,7 @@ use self::collections::Collections;
 use self::disks::Mount;
 use self::documents::Author;
 use self::faults::{Deck, FAULTS};
+use self::pipelines::PipelineLoad;
 use self::report::Report;
 
 const CLIENTS: u64 = 5;
@@ -58,6 +61,9 @@ const STRETCH_SECONDS_MAX: u64 = 45;
 /// In a run that injects each fault kind once, a kind that was not injected within this time is an
 /// error.
 const EACH_FAULT_SECONDS_MAX: u64 = 120;
+
+/// The delay in each direction of a long link, on which a leader has several entries in flight.
+const LONG_LINK_MS: u64 = 15;
 
 /// Which faults are in this run.
 fn faults() -> Vec<&'static str> {
@@ -85,6 +91,7 @@ struct Stretch<'a> {
     /// Its duration; `None` runs until every fault kind has been injected.
     seconds: Option<u64>,
     seed: u64,
+    has_long_links: bool,
     report: &'a Mutex<Report>,
 }
 
@@ -97,6 +104,7 @@ impl Stretch<'_> {
             .map(|seconds| format!(" KVD_CHAOS_SECONDS={seconds}"));
         let mut told = format!("KVD_SEED={seed} KVD_CHAOS_ENGINES={engines}");
         told += &seconds.unwrap_or_default();
+        told += &format!(" KVD_CHAOS_LONG_LINKS={}", u8::from(self.has_long_links));
         if self.faults.len() < FAULTS.len() {
             told += &format!(" KVD_CHAOS_FAULTS={}", self.faults.join(","));
         }
@@ -112,9 +120,16 @@ impl Stretch<'_> {
         let addrs = cluster.nodes.iter().map(Node::preferred_addr).collect();
         let collections = Collections::create(&mut cluster.nodes[0].client());
         documents::create(&mut cluster.nodes[0].client());
+        let pipelines = PipelineLoad::create(&mut cluster.nodes[0].client());
+        if self.has_long_links {
+            cluster
+                .wires
+                .set_latency(Duration::from_millis(LONG_LINK_MS));
+        }
         let authors = documents::INDEXES.map(|index| Mutex::new(Author::new(index, self.seed)));
         let mut shared = Shared::new(addrs, self.report);
         shared.collections = Some(&collections);
+        shared.pipelines = Some(&pipelines);
         shared.authors = &authors;
         let done = catch_unwind(AssertUnwindSafe(|| {
             let workers = self.disturb(&mut cluster, &shared);
@@ -127,7 +142,8 @@ impl Stretch<'_> {
         let evidence = format!("chaos-{}", self.seed);
         let evidence = Path::new(env!("CARGO_TARGET_TMPDIR")).join(evidence);
         cluster.keep_evidence(&evidence);
-        let history = shared.record.lock().unwrap().lines() + &collections.lines();
+        let history =
+            shared.record.lock().unwrap().lines() + &collections.lines() + &pipelines.lines();
         std::fs::write(evidence.join("history"), history).unwrap();
         let mut report = self.report.lock().unwrap();
         report.found(format!("{}\n{}", self.command(), text(&*panic)));
@@ -140,6 +156,11 @@ impl Stretch<'_> {
         let mut deck = Deck::new(self.faults, &mut random);
         let began = Instant::now();
         let workers = work(shared, self.seed, || {
+            if self.has_long_links
+                && let Some(pipelines) = shared.pipelines
+            {
+                until("entries overlap", || pipelines.overlapped() > 0);
+            }
             let (limit, pause_ms_max) = match self.seconds {
                 Some(seconds) => (seconds, 1300),
                 None => (EACH_FAULT_SECONDS_MAX, 400),
@@ -194,6 +215,16 @@ impl Stretch<'_> {
             let counts = checked.unwrap_or_else(|error| panic!("{error}"));
             self.report.lock().unwrap().exercised(counts);
         }
+        if let Some(pipelines) = shared.pipelines {
+            let checked = pipelines.check(&mut cluster.nodes[0].client());
+            let counts = checked.unwrap_or_else(|error| panic!("{error}"));
+            let mut report = self.report.lock().unwrap();
+            report.exercised(counts);
+            report.happened(
+                "entries overlapped, at least",
+                pipelines.overlapped() as u64,
+            );
+        }
         for author in shared.authors {
             let count = author.lock().unwrap().settle(&cluster.nodes);
             self.report.lock().unwrap().exercised(vec![count]);
@@ -229,6 +260,11 @@ fn work<'a>(shared: &'a Shared<'a>, seed: u64, meanwhile: impl FnOnce()) -> Vec<
         if let Some(collections) = shared.collections {
             for id in 0..collections::CLIENTS {
                 scope.spawn(move || collections.run(shared, id, seed * CLIENTS + id as u64));
+            }
+        }
+        if let Some(pipelines) = shared.pipelines {
+            for id in 0..PIPELINE_CLIENTS {
+                scope.spawn(move || pipelines.run(shared, id, seed * CLIENTS + id as u64));
             }
         }
         for author in shared.authors {
@@ -293,6 +329,7 @@ fn histories_of_real_processes_under_faults_are_linearizable() {
             faults: &faults,
             seconds: left.map(|left| left.min(STRETCH_SECONDS_MAX)),
             seed: seed + n,
+            has_long_links: env_number("KVD_CHAOS_LONG_LINKS").unwrap_or(n % 2) != 0,
             report: &report,
         };
         let well = stretch.run();
@@ -319,6 +356,24 @@ fn histories_of_real_processes_under_faults_are_linearizable() {
         seconds.is_some() || never.is_empty(),
         "never injected: {never:?}"
     );
+}
+
+/// The default run above is one stretch on short links. These faults strike entries in flight.
+#[test]
+fn overlapping_entries_on_long_links_survive_changes_of_leader() {
+    let _alone = alone();
+    let report = Mutex::new(Report::new());
+    let stretch = Stretch {
+        engines: "redb,redb,redb",
+        faults: &["kill-leader", "isolate-leader", "lossy-wire", "handover"],
+        seconds: None,
+        seed: env_number("KVD_SEED").unwrap_or(1),
+        has_long_links: true,
+        report: &report,
+    };
+    let is_clean = stretch.run();
+    println!("{}", report.lock().unwrap());
+    assert!(is_clean, "a consistency check failed");
 }
 
 /// The origin of a forwarded write learns its outcome from its own log, but cannot see entries that
