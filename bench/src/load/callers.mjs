@@ -1,6 +1,7 @@
 // callers.mjs PORT CALL CALLERS SECONDS ROUNDS
 //
 // Runs concurrent callers on one ioredis connection, and prints each round as a line of JSON.
+// The first round is the warm-up.
 
 import console from "node:console";
 import { createRequire } from "node:module";
@@ -13,6 +14,9 @@ const require = createRequire(new URL("../../../examples/job-queue/", import.met
 
 const KEYS = 1000;
 const VALUE = "x".repeat(100);
+
+// BullMQ's warm-up is this much longer, because its rate rises over the first thousands of jobs.
+const JOB_WARM_UP_FACTOR = 6;
 
 const [port, name, callers, seconds, rounds] = process.argv.slice(2);
 const connection = { host: "127.0.0.1", port: Number(port) };
@@ -85,7 +89,7 @@ const CALLS = {
   },
 };
 
-async function round(call) {
+async function round(call, durationMs) {
   const latencies = [];
   const began = performance.now();
   const caller = async () => {
@@ -93,7 +97,7 @@ async function round(call) {
       const called = performance.now();
       await call();
       latencies.push(performance.now() - called);
-    } while (performance.now() - began < 1000 * Number(seconds));
+    } while (performance.now() - began < durationMs);
   };
   await Promise.all(Array.from({ length: Number(callers) }, caller));
   const ended = performance.now();
@@ -110,5 +114,8 @@ async function round(call) {
 }
 
 const call = await CALLS[name]();
-for (let n = 0; n < Number(rounds); n++) console.log(JSON.stringify(await round(call)));
+for (let n = 0; n < Number(rounds); n++) {
+  const factor = n === 0 && name === "job" ? JOB_WARM_UP_FACTOR : 1;
+  console.log(JSON.stringify(await round(call, factor * 1000 * Number(seconds))));
+}
 process.exit(0);
