@@ -35,6 +35,7 @@ pub struct Access {
     epoch: OnceLock<Instant>,
     /// If the node has not renewed this in time, it was paused and may have missed a change.
     alive_until_ms: AtomicU64,
+    lapses: AtomicU64,
 }
 
 /// The users as this node knows them.
@@ -114,10 +115,18 @@ impl Access {
 
     /// Only [`Freshness::Current`] ends [`Freshness::Unconfirmed`].
     pub(crate) fn set_freshness(&self, freshness: Freshness) {
+        if freshness == Freshness::Stale {
+            self.lapses.fetch_add(1, SeqCst);
+        }
         self.change(|directory| {
             (directory.freshness, freshness) != (Freshness::Unconfirmed, Freshness::Stale)
                 && std::mem::replace(&mut directory.freshness, freshness) != freshness
         });
+    }
+
+    /// Rises whenever the node finds that it has lost contact with the leader.
+    pub(crate) fn lapses(&self) -> u64 {
+        self.lapses.load(SeqCst)
     }
 
     /// Records that the node is running, and will call this again within `time`.

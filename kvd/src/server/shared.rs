@@ -73,6 +73,7 @@ impl Shared {
         let stats = Stats::new(host.clone(), env.clock.clone(), node.metrics.clone());
         let blocked = Arc::new(BlockedClients::new(
             host.clone(),
+            node.access.clone(),
             settings.clone(),
             routing.clone(),
             clients.clone(),

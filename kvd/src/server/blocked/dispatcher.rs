@@ -9,6 +9,8 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::SeqCst;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -45,6 +47,9 @@ struct Rounds {
     blocked: Arc<BlockedClients>,
     /// Held from a plan until its attempts have begun, so that no share is given out twice.
     planning: Mutex<()>,
+    /// The losses of contact before the last round with a barrier. After a further one, the node may be
+    /// far behind, and its view would show jobs that were taken long ago.
+    known_lapses: AtomicU64,
     /// See [`Supplies::due`].
     due: mpsc::UnboundedSender<(Queue, Duration)>,
 }
@@ -54,6 +59,7 @@ pub(super) async fn run(blocked: Arc<BlockedClients>) {
     let rounds = Arc::new(Rounds {
         blocked: blocked.clone(),
         planning: Mutex::default(),
+        known_lapses: blocked.access.lapses().into(),
         due,
     });
     let mut running: Vec<RunningRound> = Vec::new();
@@ -134,7 +140,8 @@ impl Rounds {
             return None;
         }
         blocked.clients.pause.over(true).await;
-        let may_skip_barrier = blocked.may_skip_barrier();
+        let may_skip_barrier =
+            blocked.may_skip_barrier() && self.known_lapses.load(SeqCst) == blocked.access.lapses();
         let (mut local, mut confirmed): (BTreeSet<Queue>, BTreeSet<Queue>) = signalled
             .into_iter()
             .partition(|queue| may_skip_barrier && queue.interest.takes());
@@ -190,9 +197,11 @@ impl Rounds {
         if queues.is_empty() {
             return false;
         }
+        let lapses = self.blocked.access.lapses();
         let Some(reading) = read_or_release(&self.blocked).await else {
             return false;
         };
+        self.known_lapses.fetch_max(lapses, SeqCst);
         let planning = self.planning.lock().await;
         let mut attempts = Vec::new();
         let mut has_unused_share = false;

@@ -33,6 +33,7 @@ pub(super) use self::waiter::{Recheck, Served, Waiter};
 use super::clients::Clients;
 use super::host::Host;
 use super::settings::LiveSettings;
+use crate::access::Access;
 use crate::env::{self, Env};
 use crate::push::{AwaitedKeys, Queued};
 use crate::routing::Routing;
@@ -46,6 +47,7 @@ const CHAIN_ROUNDS_MAX: usize = 4;
 #[derive(new)]
 pub(crate) struct BlockedClients {
     host: Arc<dyn Host>,
+    access: Arc<Access>,
     settings: Arc<LiveSettings>,
     routing: Arc<Routing>,
     clients: Arc<Clients>,
