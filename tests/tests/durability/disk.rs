@@ -6,6 +6,7 @@ use std::path::Path;
 use kvd::resp::Reply;
 use kvd_tests::{Node, assert_equal_replicas, join, shared, text, until};
 
+use crate::dialogue::Dialogue as _;
 use crate::preload::preload;
 
 const MIB: u64 = 1 << 20;
@@ -48,6 +49,10 @@ fn a_nearly_full_disk_refuses_what_grows_and_recovers_without_a_restart() {
     client.call(&["DEL", "b"]);
     assert_eq!(client.call(&["EXEC"]).error_prefix(), Some("MISCONF"));
     assert_eq!(client.call(&["GET", "a"]), Reply::bulk("1"));
+    client.asks(
+        "MULTI; DEL a; SET b 1; EXEC; PUBLISH c m; MULTI; DEL b; STRLEN a; EXEC; HGETALL h",
+        "OK; QUEUED; QUEUED; -MISCONF; 0; OK; QUEUED; QUEUED; [0 1]; []",
+    );
     assert_eq!(client.call(&["DEL", "a"]), Reply::Int(1));
     assert_eq!(client.call(&["FLUSHALL"]), Reply::Ok);
     node.await_log("the disk is nearly full");

@@ -73,6 +73,11 @@ fn pipelines_transactions_and_scripts_lose_nothing_while_their_slot_moves() {
         ("INCR {b}p; INCR {b}p; INCR {b}p", 3, "{b}p"),
         ("MULTI; INCR {b}t; INCR {b}t; EXEC", 2, "{b}t"),
         (
+            "MULTI; HSET {b}h f v; EXEC; PUBLISH c m; HGETALL {b}h; MULTI; INCR {b}m; INCR {b}m; EXEC",
+            2,
+            "{b}m",
+        ),
+        (
             "EVAL \"redis.call('INCR', KEYS[1]) return redis.call('INCR', KEYS[1])\" 1 {b}s",
             2,
             "{b}s",

@@ -41,6 +41,7 @@ pub(super) struct Inner {
 pub(super) struct FakeState {
     pub(super) index: u64,
     pub(super) groups: Vec<usize>,
+    pub(super) barriers: usize,
     pub(super) refusal: Option<Reply>,
     /// The only replies or the errors of the next proposals, which are not executed.
     pub(super) answers: VecDeque<Result<Reply, Reply>>,
@@ -151,8 +152,9 @@ impl Host for Fake {
         panic!("the fake has the first feature level")
     }
 
-    async fn read(&self, _: ReadLevel, _: u64) -> Result<Reading, Reply> {
-        let state = self.state();
+    async fn read(&self, level: ReadLevel, _: u64) -> Result<Reading, Reply> {
+        let mut state = self.state();
+        state.barriers += usize::from(level == ReadLevel::Linearizable);
         if let Some(refusal) = &state.refusal {
             return Err(refusal.clone());
         }

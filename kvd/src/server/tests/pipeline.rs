@@ -156,3 +156,15 @@ async fn a_write_is_proposed_again_after_a_move_or_a_change_of_its_user() {
         assert!(world.fake.state().answers.is_empty());
     }
 }
+
+#[tokio::test]
+async fn the_reads_of_a_batch_share_a_barrier_and_the_next_batch_has_its_own() {
+    let world = World::new();
+    let mut client = world.client();
+    let requests = "MULTI\r\nGET a\r\nEXEC\r\nPUBLISH c m\r\nKEYS *\r\n".repeat(5);
+    let replies = "+OK\r\n+QUEUED\r\n*1\r\n$-1\r\n:0\r\n*0\r\n".repeat(5);
+    for batches in 1..=2 {
+        client.says(&requests, &replies).await;
+        assert_eq!(world.fake.state().barriers, batches);
+    }
+}

@@ -11,6 +11,7 @@ use rand::{RngExt, SeedableRng};
 
 use super::*;
 use crate::raft::entry::GroupBuilder;
+use crate::raft::steps::StepMarks;
 
 /// Everything that an entry leaves behind.
 type Effects = (
@@ -237,4 +238,27 @@ fn at_level_10_only_writes_to_documents_wait_once_an_entry_has_done_its_indexing
         .string(b"c", |value: &[u8]| count = value.to_vec()))
     .unwrap();
     assert_eq!(count, b"1");
+}
+
+#[test]
+fn a_batch_that_runs_out_of_work_ends_between_its_steps() {
+    use StepMark::{Begins, Continues};
+
+    let store = Store::new(Arc::new(MemoryEngine::new()));
+    let base = store.latest();
+    let mut txn = Txn::new(&base, 1, 1000, 0, Limits::default()).unwrap();
+    let mut batch = group(Rule::Each, &vec!["RPUSH list element".to_owned(); 5]);
+    batch.set_divisible();
+    batch.steps = Some(StepMarks::new(&[
+        Begins, Continues, Continues, Begins, Continues,
+    ]));
+
+    txn.set_level(STEPS_LEVEL - 1);
+    assert!(run_group(&batch, &mut txn, 0, &mut false, None).is_err());
+
+    txn.set_level(STEPS_LEVEL);
+    txn.set_room(Room { any: 1, light: 0 });
+    let outcome = run_group(&batch, &mut txn, 0, &mut false, None).ok();
+    let first_step = [1, 2, 3].map(Reply::Int).to_vec();
+    assert_eq!(outcome, Some(BatchOutcome::ExecutedInPart(first_step)));
 }
