@@ -570,7 +570,10 @@ mod tests {
         (exec.origin, exec.sequence) = (5, 6);
         exec.db = Db::new(15).unwrap();
         exec.author = Some(7);
-        exec.steps = Some(StepMarks::new(&[crate::raft::steps::StepMark::Begins]));
+        exec.steps = Some(StepMarks::new(
+            &[crate::raft::steps::StepMark::Begins],
+            Some(0),
+        ));
         let stamp = Stamp {
             level: 1,
             time_ms: 1_700_000_000_000,

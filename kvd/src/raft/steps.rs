@@ -28,17 +28,28 @@ const ALL: [StepMark; 5] = [
     StepMark::BeginsAfterMessage,
 ];
 
+/// Added to the mark of the step that the watched keys belong to.
+const WATCHED: u8 = 128;
+
 /// A mark for each command of a batch.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct StepMarks(Bytes);
 
 impl StepMarks {
-    pub(crate) fn new(marks: &[StepMark]) -> Self {
-        StepMarks(marks.iter().map(|mark| *mark as u8).collect())
+    /// `watched_at` is the position at which the step with the watched keys begins.
+    pub(crate) fn new(marks: &[StepMark], watched_at: Option<usize>) -> Self {
+        let mut bytes: Vec<u8> = marks.iter().map(|mark| *mark as u8).collect();
+        if let Some(position) = watched_at {
+            bytes[position] |= WATCHED;
+        }
+        StepMarks(bytes.into())
     }
 
     pub(super) fn decode(bytes: Bytes) -> Result<Self, Malformed> {
-        if bytes.iter().any(|mark| usize::from(*mark) >= ALL.len()) {
+        if bytes
+            .iter()
+            .any(|mark| usize::from(mark & !WATCHED) >= ALL.len())
+        {
             return Err(Malformed("command batch: unknown step"));
         }
         Ok(StepMarks(bytes))
@@ -52,7 +63,11 @@ impl StepMarks {
     #[inline]
     pub(crate) fn at(&self, position: usize) -> StepMark {
         let mark = self.0.get(position);
-        mark.map_or(StepMark::Begins, |mark| ALL[usize::from(*mark)])
+        mark.map_or(StepMark::Begins, |mark| ALL[usize::from(mark & !WATCHED)])
+    }
+
+    pub(crate) fn is_watched(&self, position: usize) -> bool {
+        self.0.get(position).is_some_and(|mark| mark & WATCHED != 0)
     }
 
     /// The number of commands in the step that begins at `position`.

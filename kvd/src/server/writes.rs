@@ -30,6 +30,8 @@ pub(super) enum Division {
 pub(super) struct LoggedRequest<'r> {
     pub(super) request: &'r Request,
     pub(super) mark: StepMark,
+    /// The watched keys belong to its step.
+    pub(super) is_watched: bool,
 }
 
 #[derive(new)]
@@ -127,7 +129,11 @@ pub(super) fn one_step(requests: &[Request]) -> Vec<LoggedRequest<'_>> {
     let mark = StepMark::Continues;
     requests
         .iter()
-        .map(|request| LoggedRequest { request, mark })
+        .map(|request| LoggedRequest {
+            request,
+            mark,
+            is_watched: true,
+        })
         .collect()
 }
 
@@ -153,7 +159,21 @@ pub(super) fn encode(
     let mut selected = (!leads_with_select).then_some(first_db);
     let mut selects = Vec::new();
     let mut marks = (division == Division::BetweenSteps).then(Vec::new);
-    for LoggedRequest { request, mark } in logged {
+    let mut watched_at = None;
+    let mut follows_watched = false;
+    for LoggedRequest {
+        request,
+        mark,
+        is_watched,
+    } in logged
+    {
+        if *is_watched {
+            watched_at.get_or_insert(builder.len());
+        } else if follows_watched && !selects.is_empty() {
+            // An abort skips a SELECT too.
+            selected = None;
+        }
+        follows_watched = *is_watched;
         if selected.replace(request.db) != Some(request.db) {
             selects.push(builder.len());
             builder.command(&["SELECT", &request.db.to_string()]);
@@ -167,6 +187,6 @@ pub(super) fn encode(
     }
     let mut group = builder.finish();
     group.db = first_db;
-    group.steps = marks.as_deref().map(StepMarks::new);
+    group.steps = marks.map(|marks| StepMarks::new(&marks, watched_at));
     (group, selects)
 }

@@ -287,3 +287,21 @@ fn the_rest_of_a_batch_obeys_a_new_pause_and_a_changed_user() {
     admin.asks("GET n; CLIENT UNPAUSE", "nil; OK");
     client.hears("1");
 }
+
+#[test]
+fn a_failed_watch_skips_only_its_transaction() {
+    on_leader_and_follower(&[], |leader, node| {
+        let mut client = node.client();
+        for write in ["SET t 1", r#"EVAL "return redis.call('set','t',1)" 0"#] {
+            for (changed, exec, written) in [("w", "*nil", 0), ("other", "[OK 0]", 1)] {
+                client.asks("WATCH w", "OK");
+                let requests = format!(
+                    "SET {changed} 1; DEL {changed}; SELECT 1; MULTI; {write}; PUBLISH c m; EXEC; DEL t; SET after 1; SELECT 0; GET after"
+                );
+                let replies =
+                    format!("OK; 1; OK; OK; QUEUED; QUEUED; {exec}; {written}; OK; OK; nil");
+                assert_eq!(entries_of(leader, || client.asks(&requests, &replies)), 1);
+            }
+        }
+    });
+}

@@ -6,7 +6,7 @@ use kvd_core::command::{Action, Batching, Flags};
 use kvd_core::resp::Reply;
 
 use crate::server::request::Request;
-use crate::server::session::Watched;
+use crate::server::session::{Watched, watched_bytes};
 
 /// The most steps in a batch, which bounds the memory that a pipeline holds.
 const STEPS_MAX: usize = 1024;
@@ -119,7 +119,11 @@ impl BatchStep {
     pub(super) fn bytes(&self) -> usize {
         match self {
             BatchStep::Reply(reply) => reply.bytes(),
-            _ => self.requests().map(Request::bytes).sum(),
+            BatchStep::Transaction(transaction) => {
+                let watched = watched_bytes(transaction.watched.keys().map(|(_, key)| key));
+                watched + self.requests().map(Request::bytes).sum::<usize>()
+            }
+            _ => self.request().map_or(0, Request::bytes),
         }
     }
 

@@ -1,4 +1,4 @@
-//! Executes one command batch of an entry: its WATCH preconditions, then each step.
+//! Executes one command batch of an entry, step by step.
 
 #[cfg(test)]
 mod tests;
@@ -15,10 +15,11 @@ use kvd_core::storage;
 
 use super::deferral::{defers_rest, defers_whole, may_end};
 use super::executor::Stop;
-use super::outcome::{BatchOutcome, is_left_out};
+use super::outcome::{BatchOutcome, aborted, is_left_out};
 use crate::raft::apply::scripts::prepared::{SCRIPT_EFFECTS, apply_effects};
 use crate::raft::codec::Malformed;
 use crate::raft::entry::{Commands, Group, Rule};
+use crate::raft::reply_codec::put_reply;
 use crate::raft::steps::StepMark;
 
 /// The most bytes of an unknown command's name in an error.
@@ -135,6 +136,26 @@ impl RunningBatch<'_> {
         Ok(true)
     }
 
+    /// Passes the next `count` commands. `execute` gets a command without effects in place of each, so
+    /// that an interceptor keeps the positions.
+    fn abort_step(
+        &mut self,
+        count: usize,
+        txn: &mut Txn<'_>,
+        execute: Interceptor<'_>,
+    ) -> Result<(), GroupError> {
+        let mut reply = Vec::new();
+        put_reply(&mut reply, &aborted());
+        let substitute = [SCRIPT_EFFECTS, &reply, &[]];
+        let end = self.replies.len() + count;
+        let mut args = Vec::new();
+        while self.replies.len() < end && self.commands.next_into(&mut args)? {
+            let reply = execute(&self.call(&substitute), txn)?;
+            self.add(reply);
+        }
+        Ok(())
+    }
+
     /// Executes the next commands on one open collection, as long as each is one edit of `key`.
     /// Returns `false`, with nothing executed, if they have to be executed separately.
     fn run_on(&mut self, group: &Group, key: &[u8], txn: &mut Txn<'_>) -> Result<bool, GroupError> {
@@ -190,9 +211,7 @@ pub(crate) fn run_group(
     }
     txn.select(group.db);
     txn.begin_batch();
-    let mut watched = Vec::new();
-    group.preconditions(|key, token| watched.push((key.to_vec(), token)))?;
-    if !watched.is_empty() && !txn.unchanged(watched)? {
+    if group.steps.is_none() && !watch_holds(group, txn)? {
         return Ok(BatchOutcome::Aborted);
     }
     if txn.slot_state().is_shared && !is_served(group, txn)? {
@@ -225,15 +244,27 @@ pub(crate) fn run_group(
         if let Some((mark, count)) = progress.next_step(group) {
             progress.room = REPLY_BYTES_MAX;
             txn.begin_step();
+            let execute: Interceptor<'_> = match &mut interceptor {
+                Some(execute) => execute,
+                None => &mut run_command,
+            };
+            if group
+                .steps
+                .as_ref()
+                .is_some_and(|steps| steps.is_watched(progress.replies.len()))
+            {
+                // An earlier step may have removed a watched key.
+                txn.record_removals()?;
+                if !watch_holds(group, txn)? {
+                    progress.abort_step(count, txn, execute)?;
+                    continue;
+                }
+            }
             if matches!(
                 mark,
                 StepMark::BeginsBoundedRead | StepMark::BeginsAfterMessage
             ) {
-                let has_run = match &mut interceptor {
-                    Some(execute) => progress.try_step(mark, count, txn, execute)?,
-                    None => progress.try_step(mark, count, txn, &mut run_command)?,
-                };
-                if has_run {
+                if progress.try_step(mark, count, txn, execute)? {
                     continue;
                 }
                 txn.record_removals()?;
@@ -265,6 +296,13 @@ pub(crate) fn run_group(
     }
     txn.record_removals()?;
     Ok(BatchOutcome::Executed(progress.replies))
+}
+
+/// Whether the watched keys of a batch are unchanged.
+fn watch_holds(group: &Group, txn: &mut Txn<'_>) -> Result<bool, GroupError> {
+    let mut watched = Vec::new();
+    group.preconditions(|key, token| watched.push((key.to_vec(), token)))?;
+    Ok(watched.is_empty() || txn.unchanged(watched)?)
 }
 
 /// Whether the shard serves every command of a batch. Otherwise none runs, which keeps a transaction

@@ -36,7 +36,7 @@ pub(crate) enum BatchOutcome {
     LeftOutStep(Vec<Reply>),
     /// Nothing was executed, and the leader proposes the batch again; see `deferral`.
     Deferred,
-    /// Nothing was executed, because a watched key has changed.
+    /// Nothing was executed, because a watched key has changed. With marked steps, see [`aborted`].
     Aborted,
     /// Nothing was executed, because this shard does not serve one of the slots.
     Misplaced,
@@ -51,6 +51,12 @@ pub(super) fn is_left_out(reply: &Reply) -> bool {
     matches!(reply, Reply::Push(items) if items[..] == [Reply::Null])
 }
 
+/// The reply of each command of a marked step whose watched key has changed. No command or script can
+/// give it.
+pub(crate) fn aborted() -> Reply {
+    Reply::Push(vec![Reply::NullArray])
+}
+
 /// What decoding must know about the batch that was proposed.
 #[derive(Clone, Copy)]
 pub(crate) struct BatchShape {
@@ -63,7 +69,7 @@ impl From<&Group> for BatchShape {
     fn from(group: &Group) -> Self {
         BatchShape {
             commands: group.len(),
-            has_watches: group.has_preconditions(),
+            has_watches: group.has_preconditions() && group.steps.is_none(),
             is_divisible: group.is_divisible(),
         }
     }

@@ -31,7 +31,7 @@ use crate::raft::apply::entries::executor::{
 use crate::raft::apply::entries::outcome::{BatchOutcome, left_out};
 use crate::raft::apply::position::Position;
 use crate::raft::entry::{Group, GroupBuilder, Rule, Stamp};
-use crate::raft::steps::StepMark;
+use crate::raft::steps::{StepMark, StepMarks};
 use crate::scripting::{Allowance, Effects, ScriptContext, Scripts};
 
 /// After this time, the batches not yet started wait for the next entry.
@@ -338,11 +338,15 @@ impl Rehearsal<'_> {
             }
         }
         // A batch whose WATCH failed keeps only its preconditions, and fails the same way at apply.
-        let group = if group.is_internal() {
+        let mut group = if group.is_internal() {
             group.clone()
         } else {
             group.with_commands(rewrite.commands)
         };
+        if outcome == BatchOutcome::Misplaced && group.steps.is_some() {
+            // Its only command is the reply, to which no mark applies.
+            group.steps = Some(StepMarks::new(&[], None));
+        }
         Ok(Rewritten {
             group,
             messages: rewrite.messages,

@@ -2,7 +2,7 @@
 //! them and sends their replies.
 //!
 //! The local commands of a transaction thus follow its reads and writes. An aborted or refused
-//! transaction never gets here, so it has no effect.
+//! transaction is replaced by its reply, so it has no effect.
 
 use std::time::Duration;
 use std::vec::IntoIter;
@@ -12,6 +12,7 @@ use tokio::time::Instant;
 
 use super::local;
 use crate::push::Probe;
+use crate::raft::apply::entries::outcome::aborted;
 use crate::raft::apply::scripts::messages;
 use crate::server::connection::batch::{Batch, BatchStep, TransactionStep, commands};
 use crate::server::connection::indexes::finish_index_change;
@@ -44,7 +45,8 @@ pub(super) async fn answer(
     mut probe: Option<Probe<'_>>,
     started: Instant,
 ) -> Result<(), Disconnected> {
-    let steps = &batch.steps()[..executed.steps];
+    let steps = &mut batch.steps()[..executed.steps];
+    refuse_aborted(&shared.stats, session, steps, &mut executed.replies);
     if let (Some(BatchStep::Command(last)), Some(reply @ Reply::Ok)) =
         (steps.last(), executed.replies.last_mut())
         && last.changes_index()
@@ -110,6 +112,29 @@ pub(super) async fn answer(
     output
         .send(session, &shared.reader, replies, executed.claim)
         .await
+}
+
+/// Replaces the transaction that apply has skipped for its watched keys, and removes its results.
+fn refuse_aborted(
+    stats: &Stats,
+    session: &Session,
+    steps: &mut [BatchStep],
+    results: &mut Vec<Reply>,
+) {
+    let Some(position) = steps.iter().position(|step| step.watched().is_some()) else {
+        return;
+    };
+    let first = commands(&steps[..position]).count();
+    if results.get(first) == Some(&aborted()) {
+        results.drain(first..first + steps[position].commands().count());
+        refuse(
+            stats,
+            session,
+            &mut steps[position],
+            Reply::NullArray,
+            Duration::ZERO,
+        );
+    }
 }
 
 /// Takes the result of `request`, and publishes the messages that have returned with it.

@@ -9,7 +9,7 @@ use crate::push::Topics;
 use crate::server::connection::batch::{BatchStep, commands};
 use crate::server::host::Host;
 use crate::server::request::Request;
-use crate::server::session::{Session, watched_bytes};
+use crate::server::session::Session;
 
 /// The most reads in a proposal that cannot mark its steps. Below level 11 nothing else bounds the
 /// replies that the apply worker holds at once.
@@ -65,15 +65,12 @@ impl<'a> ProposalRules<'a> {
         if steps.len() == 1 || !self.may_share(first) {
             return first.writes().then_some(Segment::Proposal(1));
         }
-        let watched = first.watched().into_iter().flatten();
-        let mut bytes = watched_bytes(watched.map(|((_, key), _)| key));
+        let mut bytes = 0;
         let mut reads = 0;
         let mut len = 0;
         for step in steps {
             bytes += step.bytes();
-            // A command batch checks its watched keys before its first command.
-            let mut joins =
-                self.may_share(step) && step.watched().is_none() && bytes <= self.bytes_max;
+            let mut joins = self.may_share(step) && bytes <= self.bytes_max;
             if !self.marks_steps
                 && let BatchStep::Command(request) = step
             {
@@ -106,6 +103,8 @@ impl<'a> ProposalRules<'a> {
             }
             _ if !self.marks_steps || step.runs_alone() => false,
             _ if step.writes() => true,
+            // No command would carry its mark.
+            _ if step.watched().is_some() && !step.has_commands() => false,
             _ => step
                 .commands()
                 .all(|request| !self.has_local_reads && has_counted_work(request)),

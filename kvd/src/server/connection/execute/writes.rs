@@ -54,8 +54,12 @@ impl StepProposer {
     ) -> Result<Executed, BatchError> {
         let (proposed, was_cut) = self.window.next(logged(steps).count());
         let (requests, division) = self.mark(steps, proposed);
+        // WATCH ends a batch, so at most one step has watched keys.
         let unwatched = Watched::new();
-        let watched = steps[0].watched().unwrap_or(&unwatched);
+        let watched = logged(steps)
+            .take(proposed)
+            .find_map(BatchStep::watched)
+            .unwrap_or(&unwatched);
         let (extent, mut replies) = self
             .writer
             .propose(session, &requests, watched, division, is_heavy || was_cut)
@@ -96,7 +100,11 @@ impl StepProposer {
             let is_transaction = matches!(step, BatchStep::Transaction(_));
             needs_marks |= mark != StepMark::Begins || is_transaction && count > 1;
             for request in step.commands() {
-                requests.push(LoggedRequest { request, mark });
+                requests.push(LoggedRequest {
+                    request,
+                    mark,
+                    is_watched: step.watched().is_some(),
+                });
                 needs_marks |= count > 1 && request.db != requests[0].request.db;
                 mark = StepMark::Continues;
             }

@@ -249,9 +249,10 @@ fn a_batch_that_runs_out_of_work_ends_between_its_steps() {
     let mut txn = Txn::new(&base, 1, 1000, 0, Limits::default()).unwrap();
     let mut batch = group(Rule::Each, &vec!["RPUSH list element".to_owned(); 5]);
     batch.set_divisible();
-    batch.steps = Some(StepMarks::new(&[
-        Begins, Continues, Continues, Begins, Continues,
-    ]));
+    batch.steps = Some(StepMarks::new(
+        &[Begins, Continues, Continues, Begins, Continues],
+        None,
+    ));
 
     txn.set_level(STEPS_LEVEL - 1);
     assert!(run_group(&batch, &mut txn, 0, &mut false, None).is_err());
