@@ -39,6 +39,11 @@ pub(crate) struct ResultSize {
 impl ResultSize {
     /// Checks a size that is known in advance.
     pub(crate) fn new(elements: u64, bytes: u64) -> Result<Self, Reply> {
+        Work::Scanned.ask_for(elements as usize)?;
+        Self::within_limits(elements, bytes)
+    }
+
+    fn within_limits(elements: u64, bytes: u64) -> Result<Self, Reply> {
         if elements > RESULT_ELEMENTS_MAX || bytes > RESULT_BYTES_MAX {
             return Err(too_large());
         }
@@ -52,7 +57,8 @@ impl ResultSize {
 
     /// Counts one more element of `bytes` bytes.
     pub(crate) fn add(&mut self, bytes: usize) -> Result<(), Reply> {
-        *self = ResultSize::new(self.elements + 1, self.bytes + bytes as u64)?;
+        Work::Scanned.ask_for(1)?;
+        *self = ResultSize::within_limits(self.elements + 1, self.bytes + bytes as u64)?;
         Ok(allowance::reserve(bytes)?)
     }
 

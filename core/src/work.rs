@@ -58,6 +58,17 @@ impl Work {
         let quarters = (amount as u64).wrapping_mul(self as u64);
         QUARTERS.set(QUARTERS.get().wrapping_add(quarters));
     }
+
+    /// Counts work that is about to be done, but only within [`stopping_above`]. Released levels do not
+    /// count it for other commands.
+    #[inline]
+    pub(crate) fn ask_for(self, amount: usize) -> Result<(), Stopped> {
+        if UNITS_MAX.get() == u64::MAX {
+            return Ok(());
+        }
+        self.count(amount.min(u32::MAX as usize));
+        check_limit()
+    }
 }
 
 /// Returns the units that `run` has counted. An enclosing call does not see them.

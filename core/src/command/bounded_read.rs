@@ -44,8 +44,46 @@ impl BoundedRead {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::command::test_client::TestClient;
-    use crate::command::{lookup, run_write};
+    use crate::command::test_client::{TestClient, words};
+    use crate::command::{INLINE_RANGE_BYTES_MAX, lookup, run_write};
+    use crate::level::STEPS_LEVEL;
+
+    /// The work that a read is charged, if it stays in its entry.
+    fn work_in_entry(client: &mut TestClient, line: &str) -> Option<u64> {
+        let args = words(line);
+        let spec = lookup(&args).unwrap();
+        let mut read = BoundedRead::default();
+        let reply = client.transact(|txn| {
+            read.run(&Call::new(&args, 0), txn, |call, txn| {
+                run_write(spec, call, txn)
+            })
+        });
+        reply.unwrap().map(|_| read.units)
+    }
+
+    /// A log must replay alike, so these figures can change only with a feature level.
+    #[test]
+    fn the_bound_and_the_work_of_reads_are_those_of_level_12() {
+        assert_eq!(LOGGED_READ_WORK, 262_144);
+        assert_eq!(INLINE_RANGE_BYTES_MAX, 131_072);
+        let mut client = TestClient::at_level(STEPS_LEVEL);
+        client.fill("RPUSH l", 1000, |n| n.to_string());
+        client.fill("SADD s", 1000, |n| format!("member{n}"));
+        client.run("HSET h f v");
+        client.run("JSON.SET j $ [[1],[2]]");
+        let lines = [
+            "HGETALL h",
+            "LRANGE l 0 -1",
+            "SORT_RO l LIMIT 0 1",
+            "SSCAN s 0 MATCH *7 COUNT 100",
+            "SRANDMEMBER s -10",
+            "JSON.GET j $..*",
+        ];
+        let expected = [122, 60_162, 65_264, 4391, 1689, 53].map(Some);
+        assert_eq!(lines.map(|line| work_in_entry(&mut client, line)), expected);
+        client.reload_from_snapshot();
+        assert_eq!(lines.map(|line| work_in_entry(&mut client, line)), expected);
+    }
 
     #[test]
     fn a_read_with_a_short_reply_stops_near_the_limit() {

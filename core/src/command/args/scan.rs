@@ -2,6 +2,7 @@
 
 use super::{integer, is_word, syntax_error};
 use crate::resp::{Reply, glob};
+use crate::work::Work;
 
 /// The cap on COUNT. A client continues with the cursor.
 const COUNT_MAX: u64 = 100_000;
@@ -46,8 +47,12 @@ impl<'a> ScanOptions<'a> {
     }
 
     pub(crate) fn matches(&self, name: &[u8]) -> bool {
-        self.pattern
-            .is_none_or(|pattern| glob::matches(pattern, name, false))
+        let Some(pattern) = self.pattern else {
+            return true;
+        };
+        let steps_max = pattern.len().saturating_mul(name.len());
+        // The reply of a stopped read is discarded.
+        Work::Written.ask_for(steps_max).is_ok() && glob::matches(pattern, name, false)
     }
 }
 

@@ -23,6 +23,8 @@ use crate::resp::{OutputBuffer, Protocol, Reply};
 use crate::storage;
 
 /// The room of a range read on an I/O thread. With a longer reply it starts again on a worker.
+///
+/// It also decides whether JSON.GET stays in a log entry, so changing it needs a feature level.
 pub const INLINE_RANGE_BYTES_MAX: usize = 128 << 10;
 
 pub(crate) type StreamFn = fn(&Call<'_>, &View<'_>, &mut RangeReply<'_>) -> Written;
