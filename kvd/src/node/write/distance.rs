@@ -1,4 +1,4 @@
-//! Measures whether commits mostly wait for the network.
+//! Measures how long a commit waits for the network, and how long for the disk.
 //!
 //! The time of a commit cannot show that, because it also grows with the load. So the node times a
 //! request that its peers answer without their disk, and takes the shortest of the last few. It
@@ -27,6 +27,8 @@ const SAMPLES_MAX: usize = 8;
 /// A shorter round trip is too close to the resolution of timers to be divided.
 const LONG_ROUND_TRIP_MIN: Duration = Duration::from_millis(4);
 
+const SLOW_COMMIT_MIN: Duration = Duration::from_millis(1);
+
 /// On a long link, this many small entries leave in each round trip.
 const ENTRIES_PER_ROUND_TRIP: u32 = 6;
 
@@ -35,7 +37,7 @@ const ENTRIES_PER_ROUND_TRIP: u32 = 6;
 pub(super) struct Distance {
     core: Arc<Core>,
     #[new(default)]
-    spacing: Mutex<Option<Duration>>,
+    delays: Mutex<CommitDelays>,
     #[new(default)]
     wanted: Notify,
 }
@@ -44,7 +46,13 @@ impl Distance {
     /// The time between overlapping entries or forwarded requests. `None` unless the link is long.
     pub(super) fn spacing(&self) -> Option<Duration> {
         self.wanted.notify_one();
-        *self.spacing.locked()
+        self.delays.locked().spacing()
+    }
+
+    /// Whether a commit takes much longer than a client needs to send its next batch.
+    pub(super) fn has_slow_commits(&self) -> bool {
+        let delays = self.delays.locked();
+        delays.round_trip + delays.sync_time >= SLOW_COMMIT_MIN
     }
 
     /// Measures until the node stops.
@@ -73,8 +81,10 @@ impl Distance {
                 .iter()
                 .min()
                 .filter(|_| round_trips.len() >= SAMPLES_MIN);
-            *self.spacing.locked() =
-                shortest.and_then(|round_trip| spacing(*round_trip, sync_time));
+            *self.delays.locked() = CommitDelays {
+                round_trip: shortest.copied().unwrap_or_default(),
+                sync_time,
+            };
             sleep(PROBE_INTERVAL).await;
         }
     }
@@ -115,8 +125,16 @@ impl Distance {
     }
 }
 
-/// Entries that come faster than syncs would only wait for the disk.
-fn spacing(round_trip: Duration, sync_time: Duration) -> Option<Duration> {
-    let is_long = round_trip >= LONG_ROUND_TRIP_MIN.max(2 * sync_time);
-    is_long.then(|| sync_time.max(round_trip / ENTRIES_PER_ROUND_TRIP))
+#[derive(Default)]
+struct CommitDelays {
+    round_trip: Duration,
+    sync_time: Duration,
+}
+
+impl CommitDelays {
+    /// Entries that come faster than syncs would only wait for the disk.
+    fn spacing(&self) -> Option<Duration> {
+        let is_long = self.round_trip >= LONG_ROUND_TRIP_MIN.max(2 * self.sync_time);
+        is_long.then(|| self.sync_time.max(self.round_trip / ENTRIES_PER_ROUND_TRIP))
+    }
 }

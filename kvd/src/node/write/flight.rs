@@ -30,8 +30,9 @@ impl FlightShare {
         FlightShare::Units(largest.div_ceil(ENTRY_BYTES_MAX) as u32)
     }
 
-    /// The same for an entry. One with scripts follows committed entries only, because its guard is
-    /// just an index. One that changes the time or the level decides the stamp of the next.
+    /// On a long link, the share of an entry that has any of these batches. An entry with scripts
+    /// follows committed entries only, because its guard is just an index. An entry that changes the
+    /// time or the level decides the stamp of the next.
     pub(super) fn of_entry<'j>(jobs: impl Iterator<Item = &'j Job> + Clone) -> Self {
         let changes_stamps = |job: &Job| job.raises.is_some() || resets_time(&job.group);
         if jobs.clone().any(changes_stamps) || has_scripts(jobs.clone().map(|job| &job.group)) {

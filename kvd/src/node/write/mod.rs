@@ -17,6 +17,7 @@
 //! again only if it was refused before the append, or if apply found it void or deferred it (see
 //! `apply::entries::outcome`). Any other outcome is unknown and never retried.
 
+mod append;
 mod deadlines;
 mod distance;
 mod flight;
@@ -29,7 +30,6 @@ mod runner;
 mod scripts;
 
 use std::collections::VecDeque;
-use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -38,9 +38,6 @@ use kvd_core::lock::Locked as _;
 use kvd_core::planted;
 use kvd_core::resp::Reply;
 use kvd_core::storage::Fetched;
-use openraft::errors::ClientWriteError;
-use openraft::raft::ClientWriteResult;
-use openraft::vote::leader_id_std::CommittedLeaderId;
 use tokio::sync::{Notify, OwnedSemaphorePermit, oneshot};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
@@ -56,17 +53,14 @@ use self::pipeline::{Pipeline, Predecessors};
 pub(super) use self::runner::ScriptRunner;
 use self::scripts::ScriptClock;
 use super::core::{Core, Leadership};
-use super::disk::grows;
 use super::peer::publish::Publisher;
 use super::setup::NodeMetrics;
 use super::time::Timekeeper;
 use crate::access::Access;
 use crate::env::BoxFuture;
-use crate::raft::apply::entries::batch::resets_time;
-use crate::raft::apply::entries::outcome::{AppliedBatch, EntryOutcome};
+use crate::raft::apply::entries::outcome::AppliedBatch;
 use crate::raft::apply::fetch::starts_with_blocking;
-use crate::raft::entry::{Group, GroupBuilder, Stamp};
-use crate::raft::{Proposal, ReplySlot, TypeConfig, entry};
+use crate::raft::entry::{Group, GroupBuilder};
 use crate::{env, outcome};
 
 /// The maximum number of commands in one entry.
@@ -160,11 +154,8 @@ pub(super) struct Proposer {
     /// The earliest time to retry refused batches.
     #[new(default)]
     again_at: Mutex<Option<Instant>>,
-    #[new(value = "Linger::new()")]
-    lingering: Linger,
-    /// Batches in entries whose outcome is not known yet.
-    #[new(default)]
-    unanswered: Arc<AtomicUsize>,
+    #[new(value = "Arc::new(Linger::new())")]
+    lingering: Arc<Linger>,
     #[new(value = "FlightLimit::of_unapplied_entries()")]
     entries: FlightLimit,
     #[new(value = "FlightLimit::of_uncommitted_entries()")]
@@ -182,28 +173,6 @@ pub(super) struct Proposer {
     pipeline: Pipeline,
     #[new(default)]
     heavy: Arc<HeavyBatches>,
-}
-
-/// Batches of one entry, as long as their outcome is not known.
-struct Unanswered {
-    all: Arc<AtomicUsize>,
-    groups: usize,
-}
-
-impl Unanswered {
-    fn new(all: &Arc<AtomicUsize>, groups: usize) -> Self {
-        all.fetch_add(groups, Ordering::Relaxed);
-        Unanswered {
-            all: all.clone(),
-            groups,
-        }
-    }
-}
-
-impl Drop for Unanswered {
-    fn drop(&mut self) {
-        self.all.fetch_sub(self.groups, Ordering::Relaxed);
-    }
 }
 
 /// A permit to append one entry.
@@ -258,9 +227,14 @@ impl Proposer {
 
     /// Waits briefly for expected batches.
     async fn linger(&self) {
+        let is_slow = self.distance.has_slow_commits();
+        // A sole voter's entries are cheap, and usually overlap with its clients' round trips.
+        if self.core.alone().is_some() && !(is_slow && self.lingering.has_few_batches()) {
+            return;
+        }
         let waiting = || self.queue.locked().len();
-        let unanswered = self.unanswered.load(Ordering::Relaxed);
-        self.lingering.wait(waiting, unanswered).await;
+        let commands = || self.queue.locked().iter().map(|job| job.group.len()).sum();
+        self.lingering.wait(waiting, is_slow.then(commands)).await;
     }
 }
 
@@ -408,9 +382,7 @@ impl Proposer {
                         permit = self.permit(last_sent) => permit,
                         _ = leadership.changed() => continue,
                     };
-                    // A sole voter does not linger: its entries are cheap and overlap with client
-                    // round trips.
-                    if permit.share == FlightShare::Usual && self.core.alone().is_none() {
+                    if permit.share == FlightShare::Usual {
                         self.linger().await;
                     }
                     last_sent = Instant::now();
@@ -453,141 +425,6 @@ impl Proposer {
             entry: self.entries.try_acquire_usual()?,
             uncommitted: None,
         })
-    }
-
-    /// Turns queued batches into an entry. `None` if nothing was appended.
-    async fn append(self: &Arc<Self>, term: u64, mut permit: AppendPermit) -> Option<()> {
-        let (jobs, scripted) = self.take_jobs(term, &mut permit).await;
-        let is_early = permit.uncommitted.is_none();
-        if is_early && !scripted {
-            self.push_back_to_front(jobs);
-            return None;
-        }
-        let (stale, jobs): (Vec<_>, Vec<_>) = jobs
-            .into_iter()
-            .partition(|job| job.term.is_some_and(|expected| expected != term));
-        refuse(stale);
-        let bytes = jobs.iter().map(|job| job.group.bytes()).sum();
-        self.core.disk.wait_for_space(bytes).await;
-        let resets = jobs.iter().any(|job| resets_time(&job.group));
-        let time_ms = match resets {
-            true => self.time.restart_time(term).await,
-            false => self.time.leader_time(term).await,
-        };
-        let Some(time_ms) = time_ms else {
-            self.try_again(jobs);
-            return None;
-        };
-        // The leader has its time only after it has applied all earlier terms, so its users are current.
-        let users = self.access.directory().users;
-        let (jobs, outdated): (Vec<_>, Vec<_>) = jobs
-            .into_iter()
-            .partition(|job| job.grant.is_none_or(|grant| users.has_grant(grant)));
-        reject(outdated, &outcome::user_changed());
-        let (mut jobs, full): (Vec<_>, Vec<_>) = jobs
-            .into_iter()
-            .partition(|job| self.core.disk.spend(job.group.bytes()) || !grows(&job.group));
-        reject(full, &outcome::disk_full());
-        if jobs.is_empty() {
-            return None;
-        }
-        let mut groups: Vec<Group> = jobs.iter().map(|job| job.group.clone()).collect();
-        let raises = jobs.iter().filter_map(|job| job.raises);
-        let stamp = Stamp {
-            level: raises.fold(self.core.feature_level(), u16::max),
-            time_ms,
-            seed: self.core.env.random.next(),
-            limits: self.core.settings.limits.keyspace(),
-        };
-        let (mut messages, mut result) = (Vec::new(), None);
-        if scripted {
-            let (prepared, took) = self
-                .prepare(term, stamp, &mut jobs, groups, &mut permit)
-                .await?;
-            (groups, messages) = (prepared.groups, prepared.messages);
-            if !(is_early && planted!("stale_scripts")) {
-                groups.push(prepared.guard);
-            }
-            result = prepared
-                .computed
-                .map(|computed| (computed, prepared.index, took));
-        }
-        let commands: usize = jobs.iter().map(|job| job.group.len()).sum();
-        self.metrics.entry(commands as u64);
-        let now = Instant::now();
-        let phases = self.core.log.phases();
-        if let Some(oldest) = jobs.iter().map(|job| job.since).min() {
-            phases.queue.note(now.saturating_duration_since(oldest));
-        }
-        let proposal = Proposal {
-            bytes: entry::encode(stamp, &groups),
-            since: Some(now),
-        };
-        drop(groups);
-        let tip = result.map(|(computed, index, took)| {
-            self.core
-                .machine
-                .precomputed()
-                .add(proposal.bytes.clone(), computed);
-            let per_command = took / commands.max(1) as u32;
-            self.pipeline.advance(term, index, per_command)
-        });
-        let this = self.clone();
-        let (entry, uncommitted) = (
-            permit.entry,
-            permit.uncommitted.expect("scripts wait for it"),
-        );
-        if self.uncommitted.units_in_flight() > uncommitted.num_permits() {
-            self.metrics
-                .overlapped_entries
-                .fetch_add(1, Ordering::Relaxed);
-        }
-        let has_heavy = jobs.iter().any(|job| job.group.is_heavy);
-        let heavy = has_heavy.then(|| self.heavy.begin_entry());
-        let unanswered = Unanswered::new(&self.unanswered, jobs.len());
-        let (uncommitted, deadline) = (
-            Arc::new(uncommitted),
-            now + self.core.settings.write_timeout,
-        );
-        let appended = self.in_flight.add(jobs, &uncommitted, deadline);
-        let slot = ReplySlot::new(uncommitted, move |result: ClientWriteResult<TypeConfig>| {
-            drop((entry, unanswered));
-            let jobs = appended.take();
-            if resets && result.is_err() {
-                this.time.forget();
-            }
-            match result.map(|done| (done.log_id.index, EntryOutcome::decode(done.data))) {
-                Ok((_, EntryOutcome::Void)) => {
-                    this.push_back_to_front(jobs);
-                    this.wake.notify_one();
-                }
-                Ok((index, EntryOutcome::Applied(batches))) => {
-                    this.publisher.publish_all(messages);
-                    this.settle_entry(index, jobs, batches, heavy);
-                }
-                Err(ClientWriteError::ForwardToLeader(_)) => this.try_again(jobs),
-                Err(_) if planted!("sent_again") => this.try_again(jobs),
-                // Dropping the jobs reports an unknown outcome.
-                Err(_) => drop(jobs),
-            }
-        });
-        let slot = match tip {
-            Some(tip) => slot.notifying_commit(move |log_id| tip.committed_as(log_id)),
-            None => {
-                self.pipeline.reset();
-                slot
-            }
-        };
-        // An error means that Raft has stopped. The reply slot is then either dropped or called.
-        drop(
-            self.core
-                .raft
-                .write(proposal)
-                .with_leader(CommittedLeaderId::new(term))
-                .responder(slot)
-                .await,
-        );
-        Some(())
     }
 
     /// Puts back batches that were refused before they were appended.

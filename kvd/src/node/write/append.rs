@@ -1,0 +1,157 @@
+//! Builds the leader's next entry, hands it to Raft, and answers its batches.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use kvd_core::planted;
+use openraft::errors::ClientWriteError;
+use openraft::raft::ClientWriteResult;
+use openraft::vote::leader_id_std::CommittedLeaderId;
+use tokio::time::Instant;
+
+use super::{AppendPermit, Proposer, refuse, reject};
+use crate::node::disk::grows;
+use crate::outcome;
+use crate::raft::apply::entries::batch::resets_time;
+use crate::raft::apply::entries::outcome::EntryOutcome;
+use crate::raft::entry::{Group, Stamp};
+use crate::raft::{Proposal, ReplySlot, TypeConfig, entry};
+
+impl Proposer {
+    /// Turns queued batches into an entry. `None` if nothing was appended.
+    pub(super) async fn append(
+        self: &Arc<Self>,
+        term: u64,
+        mut permit: AppendPermit,
+    ) -> Option<()> {
+        let (jobs, scripted) = self.take_jobs(term, &mut permit).await;
+        let is_early = permit.uncommitted.is_none();
+        if is_early && !scripted {
+            self.push_back_to_front(jobs);
+            return None;
+        }
+        let (stale, jobs): (Vec<_>, Vec<_>) = jobs
+            .into_iter()
+            .partition(|job| job.term.is_some_and(|expected| expected != term));
+        refuse(stale);
+        let bytes = jobs.iter().map(|job| job.group.bytes()).sum();
+        self.core.disk.wait_for_space(bytes).await;
+        let resets = jobs.iter().any(|job| resets_time(&job.group));
+        let time_ms = match resets {
+            true => self.time.restart_time(term).await,
+            false => self.time.leader_time(term).await,
+        };
+        let Some(time_ms) = time_ms else {
+            self.try_again(jobs);
+            return None;
+        };
+        // The leader has its time only after it has applied all earlier terms, so its users are current.
+        let users = self.access.directory().users;
+        let (jobs, outdated): (Vec<_>, Vec<_>) = jobs
+            .into_iter()
+            .partition(|job| job.grant.is_none_or(|grant| users.has_grant(grant)));
+        reject(outdated, &outcome::user_changed());
+        let (mut jobs, full): (Vec<_>, Vec<_>) = jobs
+            .into_iter()
+            .partition(|job| self.core.disk.spend(job.group.bytes()) || !grows(&job.group));
+        reject(full, &outcome::disk_full());
+        if jobs.is_empty() {
+            return None;
+        }
+        let mut groups: Vec<Group> = jobs.iter().map(|job| job.group.clone()).collect();
+        let raises = jobs.iter().filter_map(|job| job.raises);
+        let stamp = Stamp {
+            level: raises.fold(self.core.feature_level(), u16::max),
+            time_ms,
+            seed: self.core.env.random.next(),
+            limits: self.core.settings.limits.keyspace(),
+        };
+        let mut messages = Vec::new();
+        let mut result = None;
+        if scripted {
+            let (prepared, took) = self
+                .prepare(term, stamp, &mut jobs, groups, &mut permit)
+                .await?;
+            groups = prepared.groups;
+            messages = prepared.messages;
+            if !(is_early && planted!("stale_scripts")) {
+                groups.push(prepared.guard);
+            }
+            result = prepared
+                .computed
+                .map(|computed| (computed, prepared.index, took));
+        }
+        let commands: usize = jobs.iter().map(|job| job.group.len()).sum();
+        self.metrics.entry(commands as u64);
+        let now = Instant::now();
+        let phases = self.core.log.phases();
+        if let Some(oldest) = jobs.iter().map(|job| job.since).min() {
+            phases.queue.note(now.saturating_duration_since(oldest));
+        }
+        let proposal = Proposal {
+            bytes: entry::encode(stamp, &groups),
+            since: Some(now),
+        };
+        drop(groups);
+        let tip = result.map(|(computed, index, took)| {
+            self.core
+                .machine
+                .precomputed()
+                .add(proposal.bytes.clone(), computed);
+            let per_command = took / commands.max(1) as u32;
+            self.pipeline.advance(term, index, per_command)
+        });
+        let this = self.clone();
+        let entry = permit.entry;
+        let uncommitted = permit.uncommitted.expect("scripts wait for it");
+        if self.uncommitted.units_in_flight() > uncommitted.num_permits() {
+            self.metrics
+                .overlapped_entries
+                .fetch_add(1, Ordering::Relaxed);
+        }
+        let has_heavy = jobs.iter().any(|job| job.group.is_heavy);
+        let heavy = has_heavy.then(|| self.heavy.begin_entry());
+        let unanswered = self.lingering.begin_entry(jobs.len(), commands);
+        let uncommitted = Arc::new(uncommitted);
+        let deadline = now + self.core.settings.write_timeout;
+        let appended = self.in_flight.add(jobs, &uncommitted, deadline);
+        let slot = ReplySlot::new(uncommitted, move |result: ClientWriteResult<TypeConfig>| {
+            drop((entry, unanswered));
+            let jobs = appended.take();
+            if resets && result.is_err() {
+                this.time.forget();
+            }
+            match result.map(|done| (done.log_id.index, EntryOutcome::decode(done.data))) {
+                Ok((_, EntryOutcome::Void)) => {
+                    this.push_back_to_front(jobs);
+                    this.wake.notify_one();
+                }
+                Ok((index, EntryOutcome::Applied(batches))) => {
+                    this.publisher.publish_all(messages);
+                    this.settle_entry(index, jobs, batches, heavy);
+                }
+                Err(ClientWriteError::ForwardToLeader(_)) => this.try_again(jobs),
+                Err(_) if planted!("sent_again") => this.try_again(jobs),
+                // Dropping the jobs reports an unknown outcome.
+                Err(_) => drop(jobs),
+            }
+        });
+        let slot = match tip {
+            Some(tip) => slot.notifying_commit(move |log_id| tip.committed_as(log_id)),
+            None => {
+                self.pipeline.reset();
+                slot
+            }
+        };
+        // An error means that Raft has stopped. The reply slot is then either dropped or called.
+        drop(
+            self.core
+                .raft
+                .write(proposal)
+                .with_leader(CommittedLeaderId::new(term))
+                .responder(slot)
+                .await,
+        );
+        Some(())
+    }
+}
