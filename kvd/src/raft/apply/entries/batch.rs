@@ -73,6 +73,14 @@ impl From<Failure> for GroupError {
     }
 }
 
+enum StepStart {
+    /// Its commands are still to be executed.
+    Ordinary,
+    Finished,
+    /// The batch ends before it.
+    LeftOut,
+}
+
 /// The commands of a batch that are left, and the replies so far.
 struct RunningBatch<'g> {
     commands: Commands<'g>,
@@ -104,6 +112,42 @@ impl RunningBatch<'_> {
         let position = self.replies.len();
         let mark = steps.at(position);
         (mark != StepMark::Continues).then(|| (mark, steps.step_len(position)))
+    }
+
+    /// Begins a marked step of `count` commands. Unless it is ordinary, this also ends it.
+    fn begin_step(
+        &mut self,
+        group: &Group,
+        mark: StepMark,
+        count: usize,
+        txn: &mut Txn<'_>,
+        execute: Interceptor<'_>,
+    ) -> Result<StepStart, GroupError> {
+        self.room = REPLY_BYTES_MAX;
+        txn.begin_step();
+        if let Some(steps) = &group.steps
+            && steps.is_watched(self.replies.len())
+        {
+            // An earlier step may have removed a watched key.
+            txn.record_removals()?;
+            if !watch_holds(group, txn)? {
+                self.abort_step(count, txn, execute)?;
+                return Ok(StepStart::Finished);
+            }
+        }
+        if !matches!(
+            mark,
+            StepMark::BeginsBoundedRead | StepMark::BeginsAfterMessage
+        ) {
+            return Ok(StepStart::Ordinary);
+        }
+        if !self.try_step(mark, count, txn, execute)? {
+            return Ok(StepStart::LeftOut);
+        }
+        if group.rule() == Rule::Each {
+            txn.release_savepoints();
+        }
+        Ok(StepStart::Finished)
     }
 
     /// Executes the next `count` commands. Returns `false`, with all of them undone, if `mark` keeps
@@ -242,33 +286,17 @@ pub(crate) fn run_group(
             });
         }
         if let Some((mark, count)) = progress.next_step(group) {
-            progress.room = REPLY_BYTES_MAX;
-            txn.begin_step();
             let execute: Interceptor<'_> = match &mut interceptor {
                 Some(execute) => execute,
                 None => &mut run_command,
             };
-            if group
-                .steps
-                .as_ref()
-                .is_some_and(|steps| steps.is_watched(progress.replies.len()))
-            {
-                // An earlier step may have removed a watched key.
-                txn.record_removals()?;
-                if !watch_holds(group, txn)? {
-                    progress.abort_step(count, txn, execute)?;
-                    continue;
+            match progress.begin_step(group, mark, count, txn, execute)? {
+                StepStart::Ordinary => {}
+                StepStart::Finished => continue,
+                StepStart::LeftOut => {
+                    txn.record_removals()?;
+                    return Ok(BatchOutcome::LeftOutStep(progress.replies));
                 }
-            }
-            if matches!(
-                mark,
-                StepMark::BeginsBoundedRead | StepMark::BeginsAfterMessage
-            ) {
-                if progress.try_step(mark, count, txn, execute)? {
-                    continue;
-                }
-                txn.record_removals()?;
-                return Ok(BatchOutcome::LeftOutStep(progress.replies));
             }
         }
         progress.commands.next_into(&mut args)?;
