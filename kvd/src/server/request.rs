@@ -23,11 +23,18 @@ pub(super) type Ranges = SmallVec<[Range<u32>; FEW]>;
 pub(crate) struct Args {
     bytes: Bytes,
     ranges: Ranges,
+    /// See [`Request::bytes`].
+    logged_bytes: usize,
 }
 
 impl Args {
     pub(super) fn new(bytes: Bytes, ranges: Ranges) -> Self {
-        Args { bytes, ranges }
+        let logged_bytes = 8 + ranges.iter().map(|range| range.len() + 8).sum::<usize>();
+        Args {
+            bytes,
+            ranges,
+            logged_bytes,
+        }
     }
 
     /// A copy of `args`, which must fit the size limit of a request.
@@ -58,12 +65,24 @@ impl Args {
         self.ranges.len()
     }
 
+    #[inline]
     pub(super) fn slices(&self) -> SmallVec<[&[u8]; FEW]> {
-        self.iter().collect()
+        if self.len() > FEW {
+            return self.iter().collect();
+        }
+        // Every request comes here, and `collect` is slow for a few items.
+        let mut few: [&[u8]; FEW] = Default::default();
+        for (place, arg) in few.iter_mut().zip(self.iter()) {
+            *place = arg;
+        }
+        SmallVec::from_buf_and_len(few, self.len())
     }
 
     pub(super) fn iter(&self) -> impl Iterator<Item = &[u8]> {
-        (0..self.len()).map(|index| &self[index])
+        let bytes = &self.bytes[..];
+        self.ranges
+            .iter()
+            .map(move |range| &bytes[range.start as usize..range.end as usize])
     }
 }
 
@@ -142,11 +161,6 @@ impl Request {
 
     /// Its size in a log entry.
     pub(super) fn bytes(&self) -> usize {
-        self.args
-            .ranges
-            .iter()
-            .map(|range| range.len() + 8)
-            .sum::<usize>()
-            + 8
+        self.args.logged_bytes
     }
 }

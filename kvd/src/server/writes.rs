@@ -6,6 +6,7 @@ use derive_new::new;
 use kvd_core::keyspace::Db;
 use kvd_core::level::{DATA_TYPES_LEVEL, DOCUMENTS_LEVEL};
 use kvd_core::resp::Reply;
+use tokio::sync::{Semaphore, SemaphorePermit};
 
 use super::blocked::{BlockedClients, Handover};
 use super::host::Host;
@@ -16,6 +17,9 @@ use super::session::{Session, Watched};
 use crate::raft::apply::scripts::rehearsal::has_scripts;
 use crate::raft::entry::{Group, GroupBuilder, Rule};
 use crate::raft::steps::{StepMark, StepMarks};
+
+/// The most connections that read ahead at once. More of them fill the entries without it.
+const READING_AHEAD_MAX: usize = 4;
 
 /// Where apply may cut a batch; see `apply::entries::deferral`.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -40,9 +44,16 @@ pub(crate) struct Writer {
     blocked: Arc<BlockedClients>,
     #[new(value = "LargeWrites::new()")]
     large: LargeWrites,
+    #[new(value = "Semaphore::new(READING_AHEAD_MAX)")]
+    reading_ahead: Semaphore,
 }
 
 impl Writer {
+    /// Allows a connection to read its next batch during a proposal.
+    pub(super) fn read_ahead_permit(&self) -> Option<SemaphorePermit<'_>> {
+        self.reading_ahead.try_acquire().ok()
+    }
+
     /// Proposes requests as one step, and returns a reply for each.
     pub(super) async fn propose_whole(
         &self,

@@ -106,7 +106,12 @@ fn a_large_read_leaves_the_entry_and_keeps_its_place() {
             assert_eq!(entries, 3, "{pop}");
         }
         // Its work counts, and not the size of its key or of its reply.
+        client.asks(&format!("SADD s {}", "a".repeat(4000)), "1");
+        let slow_match = format!("SSCAN s 0 MATCH *{}b", "a".repeat(100));
         for (read, reply, entries) in [
+            ("SSCAN s 0 MATCH *b", "[0 []]", 1),
+            (&slow_match, "[0 []]", 2),
+            ("SORT_RO long BY none* LIMIT 0 1", "[element]", 2),
             ("LRANGE long 5 5", "[element]", 1),
             ("LCS x x LEN", "1000", 2),
         ] {
@@ -284,6 +289,7 @@ fn the_rest_of_a_batch_obeys_a_new_pause_and_a_changed_user() {
     behind_unread_replies(&node, &mut client, "INCR n", || {
         admin.asks("CLIENT PAUSE 600000 WRITE", "OK")
     });
+    until_blocked(&node, 1);
     admin.asks("GET n; CLIENT UNPAUSE", "nil; OK");
     client.hears("1");
 }
@@ -304,4 +310,121 @@ fn a_failed_watch_skips_only_its_transaction() {
             }
         }
     });
+}
+
+#[test]
+fn a_later_command_of_the_pipeline_finds_the_job_gone() {
+    on_leader_and_follower(&[], |leader, node| {
+        let mut client = node.client();
+        for (requests, replies, entries) in [
+            ("RPUSH q j; LLEN q; LRANGE q 0 -1", "1; 0; []", 1),
+            ("MULTI; RPUSH q j; EXEC; DEL q", "OK; QUEUED; [1]; 0", 2),
+            ("RPUSH q j; PUBLISH c m; LPOP q", "1; 0; nil", 2),
+            (
+                "RPUSH q j; LTRIM q 0 9; LLEN other; SET a 1",
+                "1; OK; 0; OK",
+                1,
+            ),
+        ] {
+            let mut worker = blocked(node, "BLPOP q 0");
+            assert_eq!(
+                entries_of(leader, || client.asks(requests, replies)),
+                entries,
+                "{requests}"
+            );
+            worker.hears("[q j]");
+            until_blocked(node, 0);
+        }
+        let _workers: Vec<Client> = (0..5).map(|_| blocked(node, "BLPOP q 0")).collect();
+        let entries = entries_of(leader, || {
+            client.say(&["RPUSH q j; LLEN q"; 5].join("; "));
+            for _ in 0..10 {
+                assert!(!client.receive().unwrap().is_error());
+            }
+        });
+        assert_eq!(entries, 2);
+    });
+}
+
+#[test]
+fn each_script_of_a_pipeline_has_its_own_time_limit() {
+    let _shared = shared();
+    let temp = tempfile::tempdir().unwrap();
+    let nodes = cluster_with(temp.path(), &["memory"], &["--script-time-limit", "4s"]);
+    let mut client = nodes[0].client();
+    client.asks("SET a 1", "OK");
+    let endless = r#"EVAL "while true do end" 0"#;
+    client.asks(
+        &format!(r#"{endless}; {endless}; EVAL "return 1" 0"#),
+        "-ERR; -ERR; 1",
+    );
+}
+
+#[test]
+fn a_bulk_load_is_read_while_its_first_batch_commits() {
+    let _shared = shared();
+    let temp = tempfile::tempdir().unwrap();
+    let nodes = cluster_with(temp.path(), &["redb"; 2], &["--election-timeout", "5s"]);
+    let first = leader(&nodes);
+    let node = &nodes[first];
+    let mut client = node.client();
+    client.asks("SET a 1", "OK");
+    let set = request(&["SET", "a", &"x".repeat(40_000)]);
+    let entries = entries_of(node, || {
+        let proposed = node.info_number("raft_proposed_commands");
+        nodes[1 - first].pause();
+        client.send_raw(&set).unwrap();
+        until("the first batch is appended", || {
+            node.info_number("raft_proposed_commands") > proposed
+        });
+        let received = node.info_number("total_net_input_bytes");
+        client.send_raw(&set.repeat(20)).unwrap();
+        until("the second batch is read", || {
+            node.info_number("total_net_input_bytes") >= received + 20 * set.len() as u64
+        });
+        nodes[1 - first].resume();
+        client.hears("OK");
+        client.hears(&twenty("OK"));
+    });
+    assert_eq!(entries, 2);
+}
+
+/// A member that cut a batch elsewhere would execute other writes.
+#[test]
+fn members_with_any_engine_and_history_cut_a_read_at_the_same_size() {
+    let _shared = shared();
+    let temp = tempfile::tempdir().unwrap();
+    let mut nodes = cluster_with(temp.path(), &["redb", "fjall", "sled"], &[]);
+    let first = leader(&nodes);
+    let mut client = nodes[first].client();
+    let members: Vec<String> = (0..8000).map(|n| format!("member{n:040}")).collect();
+    for (command, key) in [("RPUSH", "l"), ("SADD", "s")] {
+        let mut args = vec![command, key];
+        args.extend(members.iter().map(String::as_str));
+        assert_eq!(client.call(&args), Reply::Int(8000));
+    }
+    // This member reads from its engine, and the others from their memtables.
+    kvd_tests::assert_equal_replicas(&nodes);
+    nodes[(first + 1) % 3].terminate();
+    nodes[(first + 1) % 3].start();
+    let sizes: Vec<usize> = (1..8000).collect();
+    for read in [
+        "LRANGE l 0 #",
+        "SSCAN s 0 MATCH *x COUNT #",
+        "SRANDMEMBER s -#",
+    ] {
+        let riding = sizes.partition_point(|size| {
+            let read = read.replace('#', &size.to_string());
+            let entries = entries_of(&nodes[first], || {
+                client.say(&format!("INCR before; {read}; INCR after"));
+                for _ in 0..3 {
+                    assert!(!client.receive().unwrap().is_error());
+                }
+            });
+            entries == 1
+        });
+        assert!((1..sizes.len()).contains(&riding), "{read}: {riding}");
+    }
+    assert_eq!(client.run("GET before"), client.run("GET after"));
+    kvd_tests::assert_equal_replicas(&nodes);
 }

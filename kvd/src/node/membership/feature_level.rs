@@ -75,9 +75,14 @@ impl Levels {
             self.require_level("ft.create", DOCUMENTS_LEVEL)?;
         }
         let (mut commands, mut args) = (group.commands(), Vec::new());
+        let mut checked_level = FIRST_LEVEL;
         while let Ok(true) = commands.next_into(&mut args) {
             let spec = logged_row(&args)?;
-            self.require_level(spec.name, command::required_level(spec, &args))?;
+            let required = command::required_level(spec, &args);
+            if required > checked_level {
+                self.require_level(spec.name, required)?;
+                checked_level = required;
+            }
         }
         Ok(())
     }

@@ -111,7 +111,8 @@ impl Handover {
                 Some(attempts) => attempts.await.unwrap_or(true),
                 None => true,
             };
-            if has_left_some || self.may_leave_some {
+            if has_left_some || self.may_leave_some && has_waiters(&self.blocked, self.keys.keys())
+            {
                 // A follower may not have applied the write, so this cannot rely on apply's signals.
                 self.blocked.note_applied(Some(index));
                 self.blocked.awaited().signal(self.keys.into_keys());
@@ -121,6 +122,12 @@ impl Handover {
         // Only fairness depends on this wait.
         let _ = timeout(YIELD_TIME_MAX, served).await;
     }
+}
+
+/// Whether a client still waits for any of these keys.
+fn has_waiters<'k>(blocked: &BlockedClients, keys: impl Iterator<Item = &'k (Db, Bytes)>) -> bool {
+    keys.flat_map(|(db, key)| blocked.awaited().queues_of(*db, key))
+        .any(|queue| blocked.next_in(&queue, 0, u64::MAX).is_some())
 }
 
 /// Begins attempts for the oldest waiters of a queue. Returns whether it has found `count`.

@@ -13,7 +13,10 @@ const STEPS_MAX: usize = 1024;
 
 /// A batch is full when another step like its last would take it beyond this size. It is in memory
 /// twice while it is proposed.
-const BYTES_MAX: usize = 1 << 20;
+pub(super) const BYTES_MAX: usize = 1 << 20;
+
+/// A batch of this size may have filled the receive window of a new connection.
+const BULK_BYTES: usize = 32 << 10;
 
 /// An idle connection keeps memory for this many steps.
 const STEPS_KEPT: usize = 16;
@@ -116,6 +119,7 @@ impl BatchStep {
     }
 
     /// About its size in memory, and in a log entry.
+    #[inline]
     pub(super) fn bytes(&self) -> usize {
         match self {
             BatchStep::Reply(reply) => reply.bytes(),
@@ -167,6 +171,11 @@ impl Batch {
     /// Whether it must be executed before the next request is parsed.
     pub(super) fn is_closed(&self) -> bool {
         self.is_closed
+    }
+
+    /// Whether its client may be sending faster than the kernel's buffer allows.
+    pub(super) fn is_bulk(&self) -> bool {
+        (BULK_BYTES..=BYTES_MAX).contains(&self.bytes)
     }
 
     pub(super) fn len(&self) -> usize {

@@ -9,7 +9,7 @@
 //! all input is discarded from then on, so that the client's write returns and it sees the error.
 
 use std::collections::VecDeque;
-use std::future::{Future, poll_fn};
+use std::future::{Future, pending, poll_fn};
 use std::io::IoSlice;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
@@ -42,6 +42,9 @@ const WRITE_SLICES_MAX: usize = 64;
 /// Reading ahead starts after a write has blocked this long. A client that is reading its replies
 /// gets ordinary TCP backpressure instead.
 const READ_AHEAD_AFTER: Duration = Duration::from_millis(10);
+/// Reading ahead copies the input once more, which does not pay during shorter work.
+const SLOW_WORK: Duration = Duration::from_millis(1);
+
 /// A full query buffer overflows when the client reads nothing for this long.
 const OVERFLOW_AFTER: Duration = Duration::from_secs(1);
 /// A client with pending replies is closed when it neither reads nor writes for this long.
@@ -443,6 +446,32 @@ impl Socket {
             biased;
             done = work => Some(done),
             () = gone => None,
+        }
+    }
+
+    /// Completes `work`, and reads up to `bytes_max` ahead meanwhile. The kernel's buffer alone may hold
+    /// only a small part of the next batch.
+    pub(super) async fn reading_ahead<T>(
+        &mut self,
+        work: impl Future<Output = T>,
+        bytes_max: usize,
+    ) -> T {
+        let bytes_max = bytes_max.min(self.query_bytes_max / 2);
+        let read = async {
+            tokio::time::sleep(SLOW_WORK).await;
+            while self.mode == InputMode::Keep && !self.eof && self.unprocessed_bytes() < bytes_max
+            {
+                // The next wait for input finds a broken stream again.
+                if poll_fn(|cx| self.poll_read_ahead(cx)).await.is_err() {
+                    break;
+                }
+            }
+            pending().await
+        };
+        tokio::select! {
+            biased;
+            done = work => done,
+            never = read => never,
         }
     }
 

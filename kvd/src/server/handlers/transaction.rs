@@ -35,7 +35,8 @@ pub(super) async fn watch(
     if session.transaction().is_some() {
         return Reply::error("ERR WATCH inside MULTI is not allowed");
     }
-    let (limits, db) = (host.limits(), session.db());
+    let limits = host.limits();
+    let db = session.db();
     // An over-long key can never exist, and a key that is already watched keeps its first
     // version.
     keys.retain(|key| {

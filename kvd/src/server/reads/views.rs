@@ -70,7 +70,8 @@ impl Views {
         requests: &[Request],
         needs_permit: bool,
     ) -> Result<(Reading, Option<Permit>), BatchError> {
-        let (level, after) = (attempts.level, session.last_write());
+        let level = attempts.level;
+        let after = session.last_write();
         if std::mem::take(&mut attempts.needs_tick) {
             attempts.ticks += 1;
             Box::pin(self.host.ensure(Condition::TimeAdvanced)).await?;

@@ -273,7 +273,8 @@ async fn wait_blocked(
     elapsed: Duration,
 ) -> Option<Served> {
     let entry = session.entry.clone();
-    let (unblocked, clients) = (entry.block(), shared.clients.clone());
+    let unblocked = entry.block();
+    let clients = shared.clients.clone();
     let expired = async {
         match waiter.command.timeout {
             Some(timeout) => sleep(timeout.saturating_sub(elapsed)).await,
@@ -340,7 +341,8 @@ async fn first_step(
     } else {
         ReadLevel::Linearizable
     });
-    let (requests, db) = (std::slice::from_ref(request), request.db);
+    let requests = std::slice::from_ref(request);
+    let db = request.db;
     let inline = is_quick(&*shared.host, request);
     loop {
         let (reading, _permit) = shared

@@ -123,7 +123,8 @@ fn answer_from(
             continue;
         }
         let request = step.request().expect("it is no reply");
-        let (room, lookups) = (bytes_max.saturating_sub(bytes), view.lookups());
+        let room = bytes_max.saturating_sub(bytes);
+        let lookups = view.lookups();
         let mut execute = || execute_inline(shared, protocol, out, request, &view, room);
         let executed = match reading.fetcher {
             Some(_) => allowance::from_table(execute).unwrap_or(Ok(Inline::Deferred)),
@@ -151,7 +152,8 @@ fn answer_from(
         ran.requests += 1;
         resp::write(&reply, protocol, out);
     }
-    (ran.lookups, ran.met_due) = (view.lookups(), view.met_due());
+    ran.lookups = view.lookups();
+    ran.met_due = view.met_due();
     Ok(ran)
 }
 

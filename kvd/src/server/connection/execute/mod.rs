@@ -9,6 +9,7 @@ mod answers;
 mod blocking;
 mod inline_reads;
 mod local;
+mod pushed_keys;
 mod reads;
 mod redirect;
 mod segment;
@@ -27,7 +28,7 @@ use tokio::time::Instant;
 use self::answers::{Executed, answer, refuse, refuse_commands};
 use self::segment::{ProposalRules, Segment};
 use self::writes::StepProposer;
-use super::batch::{Batch, BatchStep, commands};
+use super::batch::{BYTES_MAX, Batch, BatchStep, commands};
 use super::cut_off::CutOffGuard;
 use super::output::ReplyWriter;
 use super::pause::Paused;
@@ -72,7 +73,7 @@ impl BatchExecutor {
             .filter(|_| last.runs_alone())
             .map(|request| request.spec);
         let has_writes = steps.iter().any(BatchStep::writes);
-        let rules = has_writes.then(|| ProposalRules::new(&*shared.host, session, steps));
+        let mut rules = has_writes.then(|| ProposalRules::new(&*shared.host, session, steps));
         self.proposer.begin_batch(rules.as_ref());
         // These requests may have arrived after the last barrier began.
         session.forget_barrier();
@@ -86,7 +87,7 @@ impl BatchExecutor {
             }
             let stays_out = self.proposer.take_has_left_out_step() && !steps[0].writes();
             let proposal = rules
-                .as_ref()
+                .as_mut()
                 .filter(|_| !stays_out)
                 .and_then(|rules| rules.proposal(steps));
             let segment = proposal.unwrap_or_else(|| segment::unlogged(steps));
@@ -160,6 +161,7 @@ async fn run(
     batch: &mut Batch,
     segment: Segment,
 ) -> Result<Result<(), BatchError>, Disconnected> {
+    let is_bulk = batch.is_bulk();
     let steps = &batch.steps()[..segment.len()];
     let started = Instant::now();
     if steps[0].runs_alone()
@@ -186,9 +188,11 @@ async fn run(
             return answered;
         }
         (Segment::Proposal(_), _) => {
-            proposer
-                .propose(session, steps, output.take_has_spooled_write())
-                .await
+            let proposal = pin!(proposer.propose(session, steps, output.take_has_spooled_write()));
+            match is_bulk.then(|| shared.writer.read_ahead_permit()).flatten() {
+                Some(_permit) => Box::pin(output.socket().reading_ahead(proposal, BYTES_MAX)).await,
+                None => proposal.await,
+            }
         }
         (Segment::Single, BatchStep::Local(..)) => {
             return local::answer(shared, session, output, batch.pop())

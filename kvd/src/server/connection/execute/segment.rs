@@ -4,8 +4,9 @@ use kvd_core::command::Flags;
 use kvd_core::level::STEPS_LEVEL;
 use kvd_core::pubsub::Message;
 
+use super::pushed_keys::PushedKeys;
 use crate::node::ReadLevel;
-use crate::push::Topics;
+use crate::push::{AwaitedKeys, Topics};
 use crate::server::connection::batch::{BatchStep, commands};
 use crate::server::host::Host;
 use crate::server::request::Request;
@@ -42,6 +43,8 @@ pub(super) struct ProposalRules<'a> {
     has_local_reads: bool,
     bytes_max: usize,
     topics: &'a Topics,
+    awaited: &'a AwaitedKeys,
+    has_yielded: bool,
 }
 
 impl<'a> ProposalRules<'a> {
@@ -55,11 +58,13 @@ impl<'a> ProposalRules<'a> {
             has_local_reads: session.read_level() == ReadLevel::Local,
             bytes_max: host.limits().group_bytes_max,
             topics: &host.audience().topics,
+            awaited: host.audience().awaited(),
+            has_yielded: false,
         }
     }
 
     /// The longest proposal that begins with the first step, if it has a write.
-    pub(super) fn proposal(&self, steps: &[BatchStep]) -> Option<Segment> {
+    pub(super) fn proposal(&mut self, steps: &[BatchStep]) -> Option<Segment> {
         let first = &steps[0];
         let db = first.commands().next()?.db;
         if steps.len() == 1 || !self.may_share(first) {
@@ -68,6 +73,8 @@ impl<'a> ProposalRules<'a> {
         let mut bytes = 0;
         let mut reads = 0;
         let mut len = 0;
+        let mut pushed = (self.marks_steps && self.awaited.any())
+            .then(|| PushedKeys::new(self.awaited, self.has_yielded));
         for step in steps {
             bytes += step.bytes();
             let mut joins = self.may_share(step) && bytes <= self.bytes_max;
@@ -78,6 +85,12 @@ impl<'a> ProposalRules<'a> {
                 reads += usize::from(request.spec.is_read());
             }
             if len > 0 && !joins {
+                break;
+            }
+            if let Some(pushed) = &mut pushed
+                && !pushed.admits(len, step)
+            {
+                self.has_yielded = true;
                 break;
             }
             len += 1;

@@ -105,6 +105,8 @@ impl StepProposer {
                     mark,
                     is_watched: step.watched().is_some(),
                 });
+                // Only a marked script has a time limit of its own.
+                needs_marks |= count > 1 && self.marks_steps && request.runs_script();
                 needs_marks |= count > 1 && request.db != requests[0].request.db;
                 mark = StepMark::Continues;
             }
@@ -126,7 +128,9 @@ impl StepProposer {
             |step: &BatchStep| self.marks_steps && step.commands().any(Request::runs_script);
         let mut after_own_message = step.parts().iter().skip_while(|part| !part.publishes());
         match step {
-            _ if after_own_message.any(runs_script) => StepMark::BeginsReturningMessages,
+            BatchStep::Transaction(_) if after_own_message.any(runs_script) => {
+                StepMark::BeginsReturningMessages
+            }
             _ if follows_message && runs_script(step) => StepMark::BeginsAfterMessage,
             _ if step.writes() => StepMark::Begins,
             // A point read costs no more than the write of its value.
