@@ -38,7 +38,7 @@ pub(crate) enum Requests {
     Script(&'static str),
     /// SET on random keys, from the benchmark's own generator.
     Set,
-    /// The same, and each pipeline ends with `WAIT 1 0` and `WAITAOF 1 1 0`, which are not counted.
+    /// SET on random keys. Each pipeline ends with `WAIT 1 0` and `WAITAOF 1 1 0`, which are not counted.
     AwaitedSet,
     /// GET or SET with equal probability, on Zipf-distributed keys.
     ZipfMix,

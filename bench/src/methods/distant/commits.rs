@@ -88,7 +88,11 @@ impl Probe {
         let random = Schedule::random(ARRIVALS_PER_COMMIT / commit_seconds, time);
         let lone = Schedule::open(LONE_PUSHES_PER_COMMIT / commit_seconds, time);
         let load = match self {
-            Probe::Burst(burst) => return burst.repeat(system, port, time),
+            Probe::Burst(burst) => {
+                // A warm-up: a virtual machine is slow to give a process memory that it has never used.
+                burst.repeat(system, port, time)?;
+                return burst.repeat(system, port, time);
+            }
             Probe::Arrivals { calls, connections } => match system.etcd() {
                 Some(etcd) => {
                     etcd.run_on(connections, port, &Work::SET, random, |index| index % KEYS)
