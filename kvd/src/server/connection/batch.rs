@@ -132,6 +132,7 @@ impl BatchStep {
     }
 
     /// Whether it waits for the replies of all earlier steps, and all later requests wait for it.
+    #[inline]
     pub(super) fn runs_alone(&self) -> bool {
         match self {
             BatchStep::Reply(_) | BatchStep::Command(_) => false,
@@ -157,6 +158,7 @@ pub(super) struct Batch {
 }
 
 impl Batch {
+    #[inline]
     pub(super) fn push(&mut self, step: BatchStep) {
         let bytes = step.bytes();
         self.bytes += bytes;
@@ -195,20 +197,24 @@ impl Batch {
     #[inline]
     pub(super) fn pop(&mut self) -> BatchStep {
         let step = self.steps.pop_front().expect("the caller has seen a step");
+        self.reopen_if_empty();
+        step
+    }
+
+    /// Drops the first `count` steps, which have been answered.
+    pub(super) fn discard(&mut self, count: usize) {
+        self.steps.drain(..count);
+        self.reopen_if_empty();
+    }
+
+    #[inline]
+    fn reopen_if_empty(&mut self) {
         if self.steps.is_empty() {
             // This also rewinds the ring, so the next steps are contiguous.
             self.steps.clear();
             self.steps.shrink_to(STEPS_KEPT);
             self.bytes = 0;
             self.is_closed = false;
-        }
-        step
-    }
-
-    /// Drops the first `count` steps, which have been answered.
-    pub(super) fn discard(&mut self, count: usize) {
-        for _ in 0..count {
-            self.pop();
         }
     }
 }

@@ -18,6 +18,7 @@ pub(super) enum NextInput {
 }
 
 /// `pending` counts the steps that are waiting in the batch.
+#[inline]
 pub(super) fn next_input(
     parser: &mut RequestParser,
     socket: &mut Socket,
@@ -45,7 +46,11 @@ pub(super) fn next_input(
             Parsed::Error(error) => return NextInput::Invalid(error.to_reply()),
             Parsed::Command { args, consumed } => {
                 let inline = args.elsewhere().map(Bytes::copy_from_slice);
-                (consumed, args.ranges().collect::<Ranges>(), inline)
+                let mut ranges = Ranges::with_capacity(args.ranges().len());
+                for range in args.ranges() {
+                    ranges.push(range);
+                }
+                (consumed, ranges, inline)
             }
         };
         let name = ranges[0].start as usize..ranges[0].end as usize;

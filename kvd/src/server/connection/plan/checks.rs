@@ -20,6 +20,7 @@ const PING_BUSY_THRESHOLD_MAX: Duration = Duration::from_secs(2);
 const SIZE_LIMIT_REQUEST: &[&[u8]] = &[b"CONFIG", b"GET", b"max-entry-bytes"];
 
 /// The error comes with the row, if the command is known.
+#[inline]
 pub(super) fn check(
     shared: &Shared,
     session: &Session,

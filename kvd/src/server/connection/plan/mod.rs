@@ -39,6 +39,7 @@ impl Planner {
     }
 
     /// Looks up and checks a request. A rejected one gets its error reply here.
+    #[inline]
     pub(super) fn admit(&mut self, session: &mut Session, args: Args) -> Option<Request> {
         session.refresh_login();
         match checks::check(&self.shared, session, args) {
@@ -75,6 +76,7 @@ impl Planner {
     }
 
     /// Adds the step of an admitted request.
+    #[inline]
     pub(super) fn add(&mut self, session: &mut Session, mut request: Request) {
         let spec = request.spec;
         let bytes_max = self.shared.host.limits().group_bytes_max;
