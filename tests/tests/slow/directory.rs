@@ -25,6 +25,11 @@ fn a_node_stops_when_its_files_lose_their_names() {
     for (n, lose) in losses.into_iter().enumerate() {
         let mut node = Node::new(temp.path(), &format!("node{n}"), "redb");
         node.start();
+        // That update runs in the background, and would write a removed NODE file again.
+        until("the node has recorded its membership", || {
+            let identity = fs::read_to_string(node.dir.join("NODE")).unwrap();
+            identity.contains(r#""member": true"#)
+        });
         lose(&node.dir);
         nodes.push(node);
     }
