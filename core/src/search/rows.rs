@@ -34,7 +34,8 @@ pub(crate) fn aggregate(
     let mut matches = searcher.matches(&request.query, None)?;
     let mut page = FirstPage::new(request.cursor, cursor, budget.room());
     let output = &mut |row| page.add(row);
-    let mut pipeline = request.start(budget.room(), output);
+    let spend = |bytes| budget.spend_on_bytes(bytes);
+    let mut pipeline = request.start(budget.room(), output, &spend);
     let need = if request.reads_documents() {
         Need::Record
     } else {
@@ -79,7 +80,7 @@ pub(crate) fn aggregate(
             && push(&hits)?
         {}
     }
-    let total = pipeline.finish(matches.total()?, || budget.check_time())?;
+    let total = pipeline.finish(matches.total()?)?;
     Ok(page.finish(total, &definition.schema, protocol))
 }
 

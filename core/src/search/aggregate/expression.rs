@@ -5,7 +5,7 @@ use std::cmp::Ordering;
 use bytes::Bytes;
 
 use super::functions::{self, Function};
-use super::value::Value;
+use super::value::{Spend, Value};
 use crate::resp::number::parse_double;
 use crate::resp::{Reply, refusal};
 use crate::search::arguments::{at_most, is, shown};
@@ -88,8 +88,8 @@ impl Expression {
         Ok(expression)
     }
 
-    pub(super) fn evaluate(&self, row: &[Value]) -> Result<Value, Reply> {
-        Ok(match self {
+    pub(super) fn evaluate(&self, row: &[Value], spend: Spend<'_>) -> Result<Value, Reply> {
+        let value = match self {
             Expression::Constant(value) => value.clone(),
             Expression::Property { column, name } => match &row[*column] {
                 Value::Missing => {
@@ -102,29 +102,35 @@ impl Expression {
                 value => value.clone(),
             },
             Expression::Exists(column) => (!row[*column].is_absent()).into(),
-            Expression::Not(operand) => (!operand.evaluate(row)?.is_true()).into(),
-            Expression::Negative(operand) => (-functions::number(&operand.evaluate(row)?)?).into(),
+            Expression::Not(operand) => (!operand.evaluate(row, spend)?.is_true()).into(),
+            Expression::Negative(operand) => {
+                (-functions::number(&operand.evaluate(row, spend)?)?).into()
+            }
             Expression::Chain(first, others) => {
-                let mut value = first.evaluate(row)?;
+                let mut value = first.evaluate(row, spend)?;
                 for (operator, operand) in others {
-                    value = operator.apply(&value, || operand.evaluate(row))?;
+                    value = operator.apply(&value, || operand.evaluate(row, spend))?;
                 }
                 value
             }
             Expression::Case(parts) => {
                 let [condition, then, otherwise] = &**parts;
-                let chosen = if condition.evaluate(row)?.is_true() {
+                let chosen = if condition.evaluate(row, spend)?.is_true() {
                     then
                 } else {
                     otherwise
                 };
-                chosen.evaluate(row)?
+                chosen.evaluate(row, spend)?
             }
             Expression::Call(function, arguments) => {
-                let values = arguments.iter().map(|argument| argument.evaluate(row));
+                let values = arguments
+                    .iter()
+                    .map(|argument| argument.evaluate(row, spend));
                 function.call(&values.collect::<Result<Vec<_>, _>>()?)?
             }
-        })
+        };
+        spend(value.bytes())?;
+        Ok(value)
     }
 }
 

@@ -4,7 +4,7 @@ use hashbrown::HashTable;
 use hashbrown::hash_table::Entry;
 
 use super::reducer::Reducer;
-use super::value::{Budget, Row, VALUE_BYTES, Value, bytes_of, hash_of};
+use super::value::{Budget, Row, Spend, VALUE_BYTES, Value, bytes_of, hash_of};
 use crate::resp::Reply;
 use crate::search::arguments::at_most;
 
@@ -39,17 +39,24 @@ impl<'a> Groups<'a> {
     }
 
     /// A row joins a group for each item of a list.
-    pub(super) fn add(&mut self, row: &Row, budget: &mut Budget) -> Result<(), Reply> {
+    pub(super) fn add(
+        &mut self,
+        row: &Row,
+        budget: &mut Budget,
+        spend: Spend<'_>,
+    ) -> Result<(), Reply> {
         let columns = &self.grouping.columns;
+        let row_bytes = row.bytes();
         // A key of one value is found without a copy.
         if let [column] = columns[..]
             && let key = &row.values[column..=column]
             && let Some(Group { reducers, .. }) =
                 self.groups.find_mut(hash_of(key), |group| group.key == key)
         {
-            return reducers
-                .iter_mut()
-                .try_for_each(|reducer| reducer.add(&row.values, budget));
+            return reducers.iter_mut().try_for_each(|reducer| {
+                spend(row_bytes)?;
+                reducer.add(&row.values, budget)
+            });
         }
         let choices = || columns.iter().map(|&column| row.values[column].items());
         let count = choices().fold(1, |count: usize, items| {
@@ -63,6 +70,7 @@ impl<'a> Groups<'a> {
                 items.get(at).cloned().unwrap_or(Value::Null)
             };
             let key: Vec<Value> = choices().map(choose).collect();
+            spend(row_bytes)?;
             let entry = self.groups.entry(
                 hash_of(&key),
                 |group| group.key == key,
@@ -77,6 +85,7 @@ impl<'a> Groups<'a> {
                 }
             };
             for reducer in reducers {
+                spend(row_bytes)?;
                 reducer.add(&row.values, budget)?;
             }
         }

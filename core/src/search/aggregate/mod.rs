@@ -52,8 +52,9 @@ impl Aggregate {
         &'a self,
         bytes_max: usize,
         output: pipeline::Output<'a>,
+        spend: value::Spend<'a>,
     ) -> Pipeline<'a> {
-        Pipeline::new(&self.plan, bytes_max, output)
+        Pipeline::new(&self.plan, bytes_max, output, spend)
     }
 }
 

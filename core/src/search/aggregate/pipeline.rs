@@ -7,7 +7,7 @@ use super::expression::Expression;
 use super::group::Groups;
 use super::plan::{Plan, Source, Step};
 use super::sort::Sorter;
-use super::value::{Budget, Row, Value};
+use super::value::{Budget, Row, Spend, Value};
 use crate::resp::Reply;
 use crate::search::content::Loaded;
 use crate::search::error::SearchError;
@@ -26,6 +26,7 @@ pub(crate) struct Pipeline<'a> {
     total: u64,
     output: Output<'a>,
     budget: Budget,
+    spend: Spend<'a>,
 }
 
 enum Stage<'a> {
@@ -42,7 +43,12 @@ enum Stage<'a> {
 }
 
 impl<'a> Pipeline<'a> {
-    pub(super) fn new(plan: &'a Plan, bytes_max: usize, output: Output<'a>) -> Self {
+    pub(super) fn new(
+        plan: &'a Plan,
+        bytes_max: usize,
+        output: Output<'a>,
+        spend: Spend<'a>,
+    ) -> Self {
         let stages = plan.steps.iter().map(|step| match step {
             Step::Apply(expression, column) => Stage::Apply(expression, *column),
             Step::Filter(expression) => Stage::Filter(expression),
@@ -61,6 +67,7 @@ impl<'a> Pipeline<'a> {
             total: 0,
             output,
             budget: Budget::new(bytes_max),
+            spend,
         }
     }
 
@@ -72,6 +79,7 @@ impl<'a> Pipeline<'a> {
         for source in &self.plan.sources {
             let value = load(source, document)?;
             bytes += value.bytes();
+            (self.spend)(value.bytes())?;
             self.budget.check(bytes)?;
             row.values.push(value);
         }
@@ -83,24 +91,17 @@ impl<'a> Pipeline<'a> {
 
     /// Returns the number of rows after the last FILTER or GROUPBY, before LIMIT and MAX. `matches`
     /// includes those that were not pushed.
-    /// `on_row` is called for each row that was held back, and its error ends the run.
-    pub(crate) fn finish(
-        mut self,
-        matches: u64,
-        mut on_row: impl FnMut() -> Result<(), Reply>,
-    ) -> Result<u64, Reply> {
+    pub(crate) fn finish(mut self, matches: u64) -> Result<u64, Reply> {
         for at in 0..self.stages.len() {
             match std::mem::replace(&mut self.stages[at], Stage::Finished) {
                 Stage::Group(groups) => {
                     let mut next = groups.finish();
                     while let Some(row) = next(&mut self.budget) {
-                        on_row()?;
                         self.feed(at + 1, row)?;
                     }
                 }
                 Stage::Sort(sorter) => {
                     for row in sorter.finish() {
-                        on_row()?;
                         self.budget.release(row.bytes());
                         self.feed(at + 1, row)?;
                     }
@@ -143,6 +144,7 @@ impl<'a> Pipeline<'a> {
     }
 
     fn feed(&mut self, from: usize, mut row: Row) -> Result<(), Reply> {
+        (self.spend)(row.bytes())?;
         for at in from.. {
             self.total += u64::from(at == self.counted_at);
             let Some(stage) = self.stages.get_mut(at) else {
@@ -150,15 +152,15 @@ impl<'a> Pipeline<'a> {
             };
             match stage {
                 Stage::Apply(expression, column) => {
-                    row.values[*column] = expression.evaluate(&row.values)?;
+                    row.values[*column] = expression.evaluate(&row.values, self.spend)?;
                     self.budget.check(row.bytes())?;
                 }
                 Stage::Filter(expression) => {
-                    if !expression.evaluate(&row.values)?.is_true() {
+                    if !expression.evaluate(&row.values, self.spend)?.is_true() {
                         return Ok(());
                     }
                 }
-                Stage::Group(groups) => return groups.add(&row, &mut self.budget),
+                Stage::Group(groups) => return groups.add(&row, &mut self.budget, self.spend),
                 Stage::Sort(sorter) => return sorter.add(row, &mut self.budget),
                 Stage::Limit {
                     to_skip: to_skip @ 1..,

@@ -73,13 +73,13 @@ fn run_over(line: &str, count: usize, bytes_max: usize) -> Result<String, Reply>
     };
     let mut page = FirstPage::new(None, None, bytes_max);
     let output = &mut |row| page.add(row);
-    let mut pipeline = aggregate.start(bytes_max, output);
+    let mut pipeline = aggregate.start(bytes_max, output, &|_| Ok(()));
     for number in 0..count {
         pipeline
             .push(&mut Document(number, DOCUMENTS[number % 4]))
             .map_err(refusal)?;
     }
-    let total = pipeline.finish(count as u64, || Ok(()))?;
+    let total = pipeline.finish(count as u64)?;
     let rows = page.rows;
     let field = |(name, value): &(Bytes, Reply)| format!("{}={}", name.escape_ascii(), show(value));
     let rows = rows
@@ -315,9 +315,12 @@ fn the_time_limit_also_ends_the_steps_after_a_group_or_a_sort() {
     for line in ["* GROUPBY 1 @title", "* SORTBY 1 @title"] {
         let aggregate = with_args(line, |args| Aggregate::parse(args, &fuzz::schema())).unwrap();
         let output = &mut |_| Ok(());
-        let mut pipeline = aggregate.start(1 << 24, output);
+        let time = std::cell::RefCell::new(Ok(()));
+        let spend = |_| time.borrow().clone();
+        let mut pipeline = aggregate.start(1 << 24, output, &spend);
         pipeline.push(&mut Document(0, DOCUMENTS[0])).unwrap();
-        let result = pipeline.finish(1, || Err(Reply::error("late")));
+        *time.borrow_mut() = Err(Reply::error("late"));
+        let result = pipeline.finish(1);
         assert!(result.is_err(), "{line}");
     }
 }

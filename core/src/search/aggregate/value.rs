@@ -194,6 +194,9 @@ impl Row {
     }
 }
 
+/// Counts the work on values of this many bytes, and fails when the query's time is over.
+pub(super) type Spend<'a> = &'a dyn Fn(usize) -> Result<(), Reply>;
+
 /// The memory that a pipeline keeps.
 pub(super) struct Budget {
     used: usize,

@@ -18,6 +18,8 @@ const BYTES_MAX: usize = 256 << 20;
 
 /// The clock is read after about this many rows.
 const ROWS_PER_CHECK: usize = 8192;
+/// A function of an aggregation passes about this many bytes in the time of one row.
+const BYTES_PER_ROW: usize = 16;
 
 pub(crate) struct Budget<'a> {
     elapsed: &'a dyn Fn() -> Duration,
@@ -58,6 +60,16 @@ impl<'a> Budget<'a> {
     /// Counts work that takes as long as a scan of this many rows.
     #[inline]
     pub(in crate::search) fn spend(&self, rows: usize) -> Result<(), SearchError> {
+        Ok(self.count_rows(rows)?)
+    }
+
+    /// Counts the work of an aggregation on values of this size.
+    pub(in crate::search) fn spend_on_bytes(&self, bytes: usize) -> Result<(), Reply> {
+        self.count_rows(bytes / BYTES_PER_ROW)
+    }
+
+    #[inline]
+    fn count_rows(&self, rows: usize) -> Result<(), Reply> {
         let unchecked = self.unchecked_rows.get() + rows;
         self.unchecked_rows.set(unchecked % ROWS_PER_CHECK);
         if unchecked >= ROWS_PER_CHECK {
