@@ -2,6 +2,7 @@
 
 #[doc(hidden)]
 pub mod access;
+mod admission;
 #[doc(hidden)]
 pub mod archive;
 mod codec;

@@ -155,6 +155,16 @@ pub(crate) fn no_read_memory() -> Reply {
     Reply::error("TRYAGAIN other reads hold the memory that this one needs (maxmemory)")
 }
 
+/// Admission control has refused the command.
+pub(crate) fn overloaded() -> Reply {
+    Reply::error("TRYAGAIN the server is overloaded: the command was not executed")
+}
+
+/// The node has stopped, and its process is about to end.
+pub(crate) fn stopping() -> Reply {
+    Reply::error("CLUSTERDOWN This node is stopping: retry, or use another member")
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -183,6 +193,8 @@ mod tests {
             disk_full(),
             user_changed(),
             no_read_memory(),
+            overloaded(),
+            stopping(),
             kvd_core::command::slots::try_again(),
             leadership_changed(),
             no_majority(),

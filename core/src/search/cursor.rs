@@ -10,7 +10,8 @@ use super::aggregate::Fields;
 use super::results::{ResultRow, reply};
 use super::schema::Schema;
 use crate::allowance;
-use crate::resp::{Protocol, Reply, refusal};
+use crate::resp::writer::Aggregate;
+use crate::resp::{self, OutputBuffer, Protocol, Reply, refusal};
 
 /// The rows of a page without COUNT, and the default and longest MAXIDLE, as in Redis.
 const COUNT_DEFAULT: usize = 1000;
@@ -60,6 +61,42 @@ impl Paging {
             reply_of(self.total, rows, protocol),
             Reply::Int(id as i64),
         ])
+    }
+
+    /// The bytes of [`Self::reply`] before and after its rows, of which it has `count`.
+    pub fn frame(&self, count: usize, id: u64, protocol: Protocol) -> [OutputBuffer; 2] {
+        let mut head = OutputBuffer::new();
+        let mut end = OutputBuffer::new();
+        head.put_aggregate(Aggregate::Array, 2, protocol);
+        if let Reply::Map(fields) = reply(self.total, Vec::new(), protocol) {
+            head.put_aggregate(Aggregate::Map, fields.len(), protocol);
+            let mut out = &mut head;
+            for (name, value) in &fields {
+                resp::write(name, protocol, out);
+                if *name == Reply::bulk("results") {
+                    out.put_aggregate(Aggregate::Array, count, protocol);
+                    out = &mut end;
+                } else {
+                    resp::write(value, protocol, out);
+                }
+            }
+        } else {
+            head.put_aggregate(Aggregate::Array, 1 + count, protocol);
+            resp::write(&Reply::Int(self.total as i64), protocol, &mut head);
+        }
+        resp::write(&Reply::Int(id as i64), protocol, &mut end);
+        [head, end]
+    }
+}
+
+/// A row of a [`CursorSink`] as it stands in a [frame](Paging::frame).
+pub fn framed_row(row: Reply, protocol: Protocol) -> Reply {
+    match protocol {
+        Protocol::Resp2 => row,
+        Protocol::Resp3 => Reply::fields([
+            ("extra_attributes", row),
+            ("values", Reply::Array(Vec::new())),
+        ]),
     }
 }
 

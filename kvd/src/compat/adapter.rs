@@ -11,6 +11,7 @@ use kvd_core::resp::Reply;
 use kvd_core::storage;
 
 use super::service::Service;
+use crate::admission::Admission;
 use crate::config::Values;
 use crate::metrics::status::Hang;
 use crate::node::{ConfigLimits, Node, ReadLevel, Reading, Status};
@@ -71,7 +72,7 @@ impl<S: Service> Host for Adapter<S> {
             access: node.map_or_else(Arc::default, Node::access),
             routing: node.map_or_else(Arc::default, |node| node.routing().clone()),
             metrics: self.0.client_metrics(),
-            memory_budget_bytes: node.map_or(usize::MAX, Node::memory_budget),
+            admission: node.map_or_else(|| Admission::new(usize::MAX), Node::admission),
             reply_spool: node.map(Node::reply_spool),
         }
     }

@@ -5,6 +5,7 @@ use kvd_plugin_api::host::OptionInfo;
 use kvd_plugin_api::{OptionKind, OptionSpec, Options};
 
 use super::{NodeConfig, Released};
+use crate::admission::limits::READ_POOL_PART;
 use crate::env::MemoryLimits;
 
 /// The default budget is the lower of these parts of the machine and of the cgroup's limit. The
@@ -18,9 +19,6 @@ const UNKNOWN_DEFAULT: u64 = 1 << 30;
 /// The program, the log's cache and connections get this. With the pool of reads, they get at most
 /// half of the budget.
 const PROCESS_BYTES: usize = 48 << 20;
-
-/// The reads that are running share this part of the budget.
-pub(crate) const READ_POOL_PART: usize = 16;
 
 /// The allocator loses about this part of the table's share in partly used pages.
 const ALLOCATOR_PART: usize = 5;

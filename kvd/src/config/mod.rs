@@ -55,7 +55,6 @@ pub use self::client::NodeAccess;
 pub use self::flags::{node_flags, rewrite_arguments};
 pub(crate) use self::inert::InertParameters;
 pub(crate) use self::memory::MemoryPlan;
-pub(crate) use self::memory::READ_POOL_PART;
 #[doc(hidden)]
 pub use self::memory::default_memory_budget;
 pub use self::policy::{

@@ -77,6 +77,14 @@ const PER_COMMAND: Table = &[
     ("kvd_command_seconds_total", "usec", "Time spent in commands"),
 ];
 
+/// Metric, item and help for each `queuestat_` field.
+#[rustfmt::skip]
+const PER_QUEUE: Table = &[
+    ("kvd_queue_waiting", "waiting", "Command batches in each queue of admission control"),
+    ("kvd_queue_delay_seconds", "delay_seconds", "Wait of the oldest command batch in a queue"),
+    ("kvd_queue_refused_total", "refused", "Command batches that a queue has refused"),
+];
+
 /// The same for the items of each `db` field.
 const PER_DATABASE: Table = &[
     ("kvd_keys", "keys", "Keys in each database that has any"),
@@ -140,6 +148,7 @@ pub(super) async fn render(node: &Node, server: &RespServer) -> String {
     throttle(&mut out, &info);
     labelled(&mut out, &info, PER_COMMAND, "cmdstat_", "cmd");
     labelled(&mut out, &info, PER_DATABASE, "db", "db");
+    labelled(&mut out, &info, PER_QUEUE, "queuestat_", "queue");
     shards(&mut out, &info);
     replication(&mut out, &node.status());
     let family = out.family("kvd_command_duration_seconds", "Time to execute a command");

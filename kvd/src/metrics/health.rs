@@ -46,6 +46,7 @@ impl Health {
         let mut problems = shards.map_or(Vec::new(), ShardsStatus::problems);
         problems.extend(members.iter().filter_map(Member::problem));
         problems.extend(slow_disks(members));
+        problems.extend(members.iter().filter_map(Member::overload));
         problems.extend(archive_problems(members));
         problems.extend(members.iter().filter_map(Member::backup_problem));
         problems.extend(members.iter().find_map(Member::refill_problem));
@@ -162,6 +163,23 @@ impl Member {
     fn backup_problem(&self) -> Option<String> {
         let error = clause(self.details.backup_error.as_ref()?);
         Some(format!("backups fail on {}: {error}", self.name))
+    }
+
+    fn overload(&self) -> Option<String> {
+        let congested = self
+            .details
+            .queues
+            .iter()
+            .flatten()
+            .filter(|(_, queue)| queue.congested);
+        let (name, queue) = congested.max_by_key(|(_, queue)| queue.delay_ms)?;
+        Some(format!(
+            "{} is overloaded: its queue for {} has {} waiting, for up to {} ms",
+            self.name,
+            name.replace('_', " "),
+            queue.waiting,
+            queue.delay_ms
+        ))
     }
 
     fn refill_problem(&self) -> Option<String> {

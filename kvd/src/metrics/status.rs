@@ -4,12 +4,14 @@
 //! Fields may be added but never removed, and new ones must be optional: members and subcommands
 //! of different versions read each other's JSON.
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
 use super::shards::ShardsStatus;
+pub use crate::admission::QueueStatus;
 
 /// The whole cluster.
 #[derive(Debug, Serialize, Deserialize)]
@@ -101,6 +103,8 @@ pub struct Details {
     pub disk_hang: Option<Hang>,
     /// Only the leader reports it.
     pub index_refill: Option<IndexRefill>,
+    /// The queues of admission control by their names; `None` before release 0.6.0.
+    pub queues: Option<BTreeMap<String, QueueStatus>>,
     #[serde(flatten)]
     pub gauges: Gauges,
 }

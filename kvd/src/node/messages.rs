@@ -22,7 +22,14 @@ use crate::raft::{Member, NodeId, codec};
 #[derive(Debug, Clone, PartialEq)]
 pub(super) enum Request {
     /// Append these batches, but only as the leader of `term`.
-    Forward { term: u64, groups: Vec<Group> },
+    Forward {
+        term: u64,
+        groups: Vec<Group>,
+        /// No other batch waits for the response, so the leader may keep these queued. Needs level 12.
+        may_wait: bool,
+    },
+    /// The client of a forwarded batch has closed its connection, or is cancelled. Needs level 12.
+    ClientGone { sequence: u64, is_cancelled: bool },
     /// Asks the leader for a read index. The sender has not voted in a term above `term`.
     Barrier { term: u64 },
     /// Asks the member to confirm that it has not voted in a term above `term`.
@@ -145,6 +152,8 @@ const FETCH_USERS: u8 = 26;
 const PUSH_USERS: u8 = 27;
 const SHARD: u8 = 30;
 const HANG: u8 = 31;
+const FORWARD_ALONE: u8 = 32;
+const CLIENT_GONE: u8 = 33;
 
 /// [`Request::Status`] travels as a `Stand` for this term. Release 0.1.0 answers that quietly, but
 /// logs a warning for each request of an unknown kind.
@@ -182,8 +191,20 @@ impl Request {
     pub(super) fn encode(&self) -> Bytes {
         let mut out = Vec::new();
         match self {
-            Request::Forward { term, groups } => {
-                put(&mut out, FORWARD, &[*term]);
+            Request::ClientGone {
+                sequence,
+                is_cancelled,
+            } => {
+                put(&mut out, CLIENT_GONE, &[*sequence]);
+                out.push(u8::from(*is_cancelled));
+            }
+            Request::Forward {
+                term,
+                groups,
+                may_wait,
+            } => {
+                let kind = if *may_wait { FORWARD_ALONE } else { FORWARD };
+                put(&mut out, kind, &[*term]);
                 put_list(&mut out, groups, |out, group| group.encode(out));
             }
             Request::Barrier { term } => put(&mut out, BARRIER, &[*term]),
@@ -260,9 +281,14 @@ impl Request {
     pub(super) fn decode(bytes: Bytes) -> Result<Self, Malformed> {
         let mut r = Reader::new(bytes);
         let request = match r.u8("request")? {
-            FORWARD => Request::Forward {
+            kind @ (FORWARD | FORWARD_ALONE) => Request::Forward {
                 term: r.u64("request")?,
                 groups: r.list("request", Group::decode)?,
+                may_wait: kind == FORWARD_ALONE,
+            },
+            CLIENT_GONE => Request::ClientGone {
+                sequence: r.u64("request")?,
+                is_cancelled: r.u8("request")? != 0,
             },
             BARRIER => Request::Barrier {
                 term: r.u64("request")?,
@@ -465,7 +491,17 @@ mod tests {
         for request in [
             Request::Forward {
                 term: 7,
-                groups: vec![group.clone(), group],
+                groups: vec![group.clone(), group.clone()],
+                may_wait: false,
+            },
+            Request::Forward {
+                term: 7,
+                groups: vec![group],
+                may_wait: true,
+            },
+            Request::ClientGone {
+                sequence: 4,
+                is_cancelled: true,
             },
             Request::Barrier { term: 3 },
             Request::Stand { term: 4 },

@@ -52,6 +52,7 @@ pub use self::types::{
 };
 use self::upkeep::budgets::Budgets;
 use crate::access::Access;
+use crate::admission::Admission;
 pub use crate::compat::node::Parts;
 pub use crate::compat::settings::Settings;
 use crate::config::{Released, Values};
@@ -524,6 +525,10 @@ impl Node {
     pub(crate) async fn kill_script(&self, function: bool) -> Reply {
         let core = self.lifecycle.core();
         scripts::kill_script(core.as_deref(), &self.resources().scripts, function).await
+    }
+
+    pub(crate) fn admission(&self) -> Arc<Admission> {
+        self.resources().admission.clone()
     }
 
     pub(crate) fn access(&self) -> Arc<Access> {

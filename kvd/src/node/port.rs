@@ -139,9 +139,20 @@ impl PeerPort {
         let core = &*services.core;
         let leads = matches!(core.leadership(), Leadership::Mine { .. });
         match request {
-            Request::Forward { term, groups } => {
-                services.proposer.append_forwarded(term, groups).await
+            Request::Forward {
+                term,
+                groups,
+                may_wait,
+            } => {
+                services
+                    .proposer
+                    .append_forwarded(term, groups, may_wait)
+                    .await
             }
+            Request::ClientGone {
+                sequence,
+                is_cancelled,
+            } => services.proposer.client_gone(asker, sequence, is_cancelled),
             Request::Stand { term } => match core.log.standing().stands_by(term) {
                 true => Response::Stands,
                 false => Response::Refused,

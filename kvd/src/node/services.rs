@@ -29,6 +29,7 @@ use super::upkeep::turns::Turns;
 use super::users::Users;
 use super::write::{Origins, Proposer, ScriptRunner};
 use crate::access::Access;
+use crate::admission::Admission;
 use crate::config::Values;
 use crate::data_dir::DataDir;
 use crate::push::Audience;
@@ -42,6 +43,7 @@ pub(super) struct Resources {
     pub(super) willingness: Arc<Willingness>,
     pub(super) budgets: Arc<Mutex<Budgets>>,
     pub(super) metrics: Arc<NodeMetrics>,
+    pub(super) admission: Arc<Admission>,
     /// This node's subscribers and tracking clients.
     pub(super) audience: Arc<Audience>,
     pub(super) scripts: Arc<Scripts>,
@@ -58,6 +60,8 @@ impl Resources {
     pub(super) fn new(dir: DataDir, settings: &Values) -> Self {
         let willingness = Arc::new(Willingness::default());
         willingness.configure(settings);
+        let budgets = Budgets::new(settings);
+        let admission = Admission::new(budgets.memory());
         Resources {
             willingness,
             disk: Arc::new(DiskGuard::new(
@@ -67,9 +71,10 @@ impl Resources {
             )),
             addrs: Arc::new(ClientAddrs::new(dir.identity().node, settings)),
             dir: SharedDir::new(dir),
-            budgets: Arc::new(Mutex::new(Budgets::new(settings))),
+            budgets: Arc::new(Mutex::new(budgets)),
             metrics: Arc::default(),
-            audience: Arc::default(),
+            audience: Arc::new(Audience::within(admission.pushes.clone())),
+            admission,
             scripts: Arc::new(
                 Scripts::new(settings.script_time_limit).with_renames(settings.renames.clone()),
             ),
@@ -122,6 +127,7 @@ impl Services {
         let Resources {
             dir,
             metrics,
+            admission,
             audience,
             scripts,
             access,
@@ -151,6 +157,7 @@ impl Services {
             publisher.clone(),
             metrics.clone(),
             access.clone(),
+            admission.clone(),
             runner,
             origins,
         ));
@@ -198,6 +205,7 @@ impl Services {
             core.clone(),
             barrier.clone(),
             metrics.clone(),
+            admission.clone(),
             archiver.clone(),
             indexer.clone(),
         ));

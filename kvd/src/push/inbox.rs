@@ -1,6 +1,7 @@
 //! A bounded queue of push messages for one client.
 
 use std::collections::VecDeque;
+use std::io;
 use std::sync::atomic::Ordering::{Relaxed, SeqCst};
 use std::sync::atomic::{AtomicBool, AtomicUsize};
 use std::sync::{Arc, Mutex};
@@ -13,6 +14,7 @@ use kvd_core::pubsub::Message;
 use tokio::time::Instant;
 
 use super::backlog::{PushBacklog, QueuedPush};
+use super::spooled::{PushSpool, SpooledPushes};
 
 /// The most bytes queued for one client, by default. As in Redis, a slower client is disconnected.
 pub const INBOX_BYTES_MAX: usize = 32 << 20;
@@ -117,7 +119,17 @@ pub struct Inbox {
 
 #[derive(Default)]
 struct Waiting {
+    /// The oldest messages, which are back from the spool. `spooled` and `pushes` follow them.
+    unspooled: VecDeque<QueuedPush>,
+    spooled: VecDeque<SpooledPushes>,
+    /// The size of the first message while it is read from the spool.
+    unspooling_bytes: Option<usize>,
     pushes: VecDeque<QueuedPush>,
+    /// The size of `pushes`, and the number of messages that have left it.
+    spoolable_bytes: usize,
+    removed: u64,
+    /// The number and the size of all these messages.
+    count: usize,
     bytes: usize,
     /// The piece that the connection is writing.
     sending: Vec<QueuedPush>,
@@ -129,6 +141,32 @@ struct Waiting {
 }
 
 impl Waiting {
+    fn first_bytes(&self) -> usize {
+        self.unspooling_bytes
+            .or(self.unspooled.front().map(QueuedPush::bytes))
+            .or(self.spooled.front().map(|spooled| spooled.first_bytes))
+            .or(self.pushes.front().map(QueuedPush::bytes))
+            .unwrap_or(0)
+    }
+
+    /// The oldest message, unless it is in the spool.
+    fn pop(&mut self) -> Option<QueuedPush> {
+        let push = match self.unspooled.pop_front() {
+            None if self.spooled.is_empty() => self.pop_spoolable()?,
+            oldest => oldest?,
+        };
+        self.count -= 1;
+        self.bytes -= push.bytes();
+        Some(push)
+    }
+
+    fn pop_spoolable(&mut self) -> Option<QueuedPush> {
+        let push = self.pushes.pop_front()?;
+        self.spoolable_bytes -= push.bytes();
+        self.removed += 1;
+        Some(push)
+    }
+
     /// Whether the backlog has been above the soft limit for too long, now that `added` bytes join it.
     fn exceeds_soft(&mut self, limit: &OutputLimit, unsent_bytes: usize, added: usize) -> bool {
         let before = unsent_bytes + self.bytes;
@@ -176,13 +214,73 @@ impl Inbox {
     /// The number and the total size of the pending messages.
     pub(crate) fn backlog(&self) -> (usize, usize) {
         let waiting = self.waiting.locked();
-        (waiting.pushes.len(), waiting.bytes)
+        (waiting.count, waiting.bytes)
     }
 
     /// The size of the messages that the client keeps in memory.
     pub(super) fn held_bytes(&self) -> usize {
         let waiting = self.waiting.locked();
-        waiting.bytes + waiting.sending.iter().map(QueuedPush::bytes).sum::<usize>()
+        let oldest = waiting.sending.iter().chain(&waiting.unspooled);
+        waiting.spoolable_bytes + oldest.map(QueuedPush::bytes).sum::<usize>()
+    }
+
+    pub(super) fn spoolable_bytes(&self) -> usize {
+        self.waiting.locked().spoolable_bytes
+    }
+
+    /// Moves one piece from memory to the spool, and returns whether there was any. Blocks.
+    pub(super) fn spool_oldest(&self, spool: &Arc<dyn PushSpool>) -> io::Result<bool> {
+        let waiting = self.waiting.locked();
+        let removed = waiting.removed;
+        let mut piece = Vec::new();
+        let mut bytes = 0;
+        while bytes < PIECE_BYTES
+            && let Some(push) = waiting.pushes.get(piece.len())
+        {
+            bytes += push.bytes();
+            piece.push(push.to_push());
+        }
+        drop(waiting);
+        if piece.is_empty() {
+            return Ok(false);
+        }
+        let spooled = SpooledPushes::write(spool, &piece)?;
+        let mut waiting = self.waiting.locked();
+        // The connection may have taken them meanwhile.
+        if waiting.removed == removed && !waiting.overflown {
+            for _ in &piece {
+                waiting.pop_spoolable();
+            }
+            waiting.spooled.push_back(spooled);
+        }
+        Ok(true)
+    }
+
+    /// Reads the oldest messages back if they are in the spool. A failure closes the client.
+    pub(crate) async fn unspool(&self) {
+        let oldest = {
+            let waiting = &mut *self.waiting.locked();
+            let Some(oldest) = waiting
+                .spooled
+                .pop_front_if(|_| waiting.unspooled.is_empty())
+            else {
+                return;
+            };
+            waiting.unspooling_bytes = Some(oldest.first_bytes);
+            oldest
+        };
+        match Box::pin(oldest.read()).await {
+            Ok(pushes) => {
+                let queued = pushes.into_iter().map(|push| self.all.add(push)).collect();
+                let mut waiting = self.waiting.locked();
+                waiting.unspooled = queued;
+                waiting.unspooling_bytes = None;
+            }
+            Err(error) => {
+                tracing::error!(%error, "failed to read spooled messages");
+                self.overflow();
+            }
+        }
     }
 
     /// Records that the replies of all tracked reads are complete.
@@ -209,10 +307,12 @@ impl Inbox {
             is_late =
                 limit.soft_bytes > 0 && waiting.exceeds_soft(limit, unsent_bytes, push.bytes());
         }
+        waiting.count += 1;
         waiting.bytes += push.bytes();
+        waiting.spoolable_bytes += push.bytes();
         waiting.pushes.push_back(push);
         // The first message is not counted, so a single one may exceed the limit.
-        let is_over = waiting.bytes - waiting.pushes[0].bytes() > bytes_max || is_late;
+        let is_over = waiting.bytes - waiting.first_bytes() > bytes_max || is_late;
         drop(waiting);
         if is_over {
             return self.overflow();
@@ -280,6 +380,7 @@ impl Inbox {
     }
 
     /// Takes some of the first `left` messages. Their memory counts until the next call.
+    /// It takes none while the first is in the spool.
     pub(crate) fn next_piece(&self, left: &mut usize) -> Result<Vec<Push>, Overflow> {
         let mut waiting = self.waiting.locked();
         if waiting.overflown {
@@ -289,13 +390,12 @@ impl Inbox {
         let before = waiting.bytes;
         while *left > 0
             && before - waiting.bytes < PIECE_BYTES
-            && let Some(push) = waiting.pushes.pop_front()
+            && let Some(push) = waiting.pop()
         {
             *left -= 1;
-            waiting.bytes -= push.bytes();
             waiting.sending.push(push);
         }
-        if waiting.pushes.is_empty() {
+        if waiting.count == 0 {
             waiting.pushes = VecDeque::new();
             waiting.bytes_max = 0;
         }

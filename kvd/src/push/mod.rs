@@ -7,8 +7,11 @@ mod backlog;
 mod events;
 mod inbox;
 mod monitor;
+mod spooled;
 mod topics;
 mod tracking;
+
+use std::sync::Arc;
 
 pub use events::Events;
 pub use inbox::{INBOX_BYTES_MAX, Inbox, Overflow, Push};
@@ -20,8 +23,10 @@ pub(crate) use self::awaited::{AwaitedKeys, Queued};
 pub(crate) use self::backlog::PushBacklog;
 pub(crate) use self::inbox::{KeyFilter, OutputLimit};
 pub(crate) use self::monitor::Monitors;
+pub(crate) use self::spooled::{PushSpool, StoredBytes};
 pub(crate) use self::tracking::probe::Probe;
 pub(crate) use self::tracking::script_reads::ScriptReads;
+use crate::admission::Pool;
 
 /// This node's receivers of push messages.
 #[derive(Default)]
@@ -33,6 +38,13 @@ pub struct Audience {
 }
 
 impl Audience {
+    /// An audience whose waiting messages count in `memory`.
+    pub(crate) fn within(memory: Arc<Pool>) -> Self {
+        let mut audience = Audience::default();
+        audience.topics.backlog = Arc::new(PushBacklog::within(memory));
+        audience
+    }
+
     /// The MONITOR clients, which also see the commands of scripts.
     pub(crate) fn monitors(&self) -> &Monitors {
         &self.topics.monitors

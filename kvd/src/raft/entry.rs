@@ -28,6 +28,7 @@ use super::codec::{Malformed, Reader};
 use super::steps::StepMarks;
 use super::types::NodeId;
 use crate::access::Caller;
+use crate::admission::Ticket;
 
 /// The highest format that this version reads.
 pub const FORMAT: u8 = 2;
@@ -156,6 +157,7 @@ impl GroupBuilder {
             grant: None,
             steps: None,
             is_heavy: false,
+            ticket: None,
             waits_for_leader: true,
             origin: 0,
             sequence: 0,
@@ -191,6 +193,8 @@ pub struct Group {
     pub(crate) steps: Option<StepMarks>,
     /// Apply has deferred it, or earlier commands of its client. Neither logged nor forwarded.
     pub(crate) is_heavy: bool,
+    /// From its connection to the proposer. Neither logged nor forwarded.
+    pub(crate) ticket: Option<Ticket>,
     /// Otherwise it is refused where it would be held. Neither logged nor forwarded.
     pub(crate) waits_for_leader: bool,
     /// The node that a client gave the batch to; 0 for none.
@@ -354,6 +358,7 @@ impl Group {
             grant,
             steps,
             is_heavy: false,
+            ticket: None,
             waits_for_leader: true,
             origin,
             sequence,

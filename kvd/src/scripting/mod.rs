@@ -27,7 +27,6 @@ use kvd_core::lock::Locked as _;
 use kvd_core::resp::Reply;
 use kvd_core::{command, storage};
 use sha1::{Digest as _, Sha1};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use self::budget::Budget;
 pub(crate) use self::effects::{Effects, ScriptEffect};
@@ -38,10 +37,8 @@ pub(crate) use self::pubsub::pubsub_reply;
 use self::running::Running;
 pub(crate) use self::running::not_busy;
 use crate::access::{Access, Caller};
+use crate::admission::limits::INTERPRETERS;
 use crate::push::{Audience, ScriptReads};
-
-/// The most read-only scripts that run at once on a node. Each has its own memory limit.
-const READERS_MAX: usize = 4;
 
 /// The most time for loading a library, which FUNCTION KILL cannot stop.
 const LOAD_TIME_MAX: Duration = Duration::from_secs(5);
@@ -51,7 +48,6 @@ pub struct Scripts {
     pub(crate) time_limit: Duration,
     /// The most recently used is last.
     idle: Mutex<Vec<Interpreter>>,
-    readers: Arc<Semaphore>,
     pub(crate) running: Running,
     /// The last reply of TIME, in microseconds.
     last_time_us: Mutex<u64>,
@@ -89,7 +85,6 @@ impl Scripts {
         Scripts {
             time_limit,
             idle: Mutex::default(),
-            readers: Arc::new(Semaphore::new(READERS_MAX)),
             running: Running::default(),
             last_time_us: Mutex::new(0),
             reported_max: Mutex::new(Redis::NEWEST),
@@ -150,15 +145,6 @@ impl Scripts {
         Ok((reply, effects.reads))
     }
 
-    /// Waits for the right to run read-only scripts.
-    pub(crate) async fn reader(&self) -> OwnedSemaphorePermit {
-        self.readers
-            .clone()
-            .acquire_owned()
-            .await
-            .expect("the semaphore is never closed")
-    }
-
     /// The heap of the idle interpreters.
     pub(crate) fn heap_bytes(&self) -> usize {
         self.idle.locked().iter().map(Interpreter::heap_bytes).sum()
@@ -199,7 +185,7 @@ impl Scripts {
             let result = execution.run(&mut interpreter, spec, call.args);
             let reusable = interpreter.end();
             let mut idle = self.idle.locked();
-            if idle.len() <= READERS_MAX {
+            if idle.len() <= INTERPRETERS {
                 idle.extend(reusable);
             }
             result

@@ -14,6 +14,7 @@ use kvd_core::storage;
 use super::proposed::{PendingProposal, Proposed};
 use super::settings::LiveSettings;
 use crate::access::Access;
+use crate::admission::Admission;
 use crate::config::Values;
 use crate::metrics::Metrics;
 use crate::metrics::status::Hang;
@@ -125,7 +126,7 @@ pub struct HostParts {
     pub routing: Arc<Routing>,
     /// The counters that the server updates.
     pub metrics: Arc<Metrics>,
-    pub memory_budget_bytes: usize,
+    pub admission: Arc<Admission>,
     /// The disk space for replies that exceed their share of the memory budget.
     pub reply_spool: Option<ReplySpool>,
 }
@@ -234,7 +235,7 @@ impl Host for Node {
             access: self.access(),
             routing: self.routing().clone(),
             metrics: self.client_metrics().clone(),
-            memory_budget_bytes: self.memory_budget(),
+            admission: self.admission(),
             reply_spool: Some(self.reply_spool()),
         }
     }

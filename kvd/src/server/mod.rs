@@ -17,7 +17,6 @@ mod first_users;
 mod handlers;
 pub(crate) mod host;
 mod info;
-mod large_writes;
 mod listener;
 pub(crate) mod lobby;
 mod logins;

@@ -3,6 +3,8 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;
 
+use tokio::runtime::Handle;
+
 use super::backups::Backups;
 use super::blocked::BlockedClients;
 use super::clients::{ClientEntry, Clients};
@@ -19,6 +21,7 @@ use super::session::{Session, Subscriptions, Tracker};
 use super::settings::LiveSettings;
 use super::stats::Stats;
 use super::writes::Writer;
+use crate::admission::Admission;
 use crate::config::{LogLevel, Values};
 use crate::env::Env;
 use crate::routing::Routing;
@@ -29,6 +32,7 @@ use crate::scripting::Scripts;
 pub(crate) struct Shared {
     pub(super) host: Arc<dyn Host>,
     pub(super) env: Env,
+    pub(super) admission: Arc<Admission>,
     pub(super) routing: Arc<Routing>,
     pub(super) scripts: Arc<Scripts>,
     pub(super) settings: Arc<LiveSettings>,
@@ -61,6 +65,10 @@ impl Shared {
         let node = host.parts();
         let (routing, scripts) = (node.routing, node.scripts);
         routing.is_standalone.store(!values.cluster_enabled, SeqCst);
+        let admission = node.admission;
+        if let Ok(runtime) = Handle::try_current() {
+            admission.set_io_threads(runtime.metrics().num_workers());
+        }
         fit_maxclients(&*host, &mut values);
         let settings = Arc::new(LiveSettings::new(values));
         let clients = Arc::new(Clients::default());
@@ -80,13 +88,16 @@ impl Shared {
             env.clone(),
         ));
         let writer = Arc::new(Writer::new(host.clone(), blocked.clone()));
-        let replies = Arc::new(ReplyStore::new(node.reply_spool, node.memory_budget_bytes));
+        let replies = Arc::new(ReplyStore::new(node.reply_spool, admission.clone()));
+        if let Some(spool) = replies.spool.clone() {
+            host.audience().topics.backlog.spool_to(spool);
+        }
         let executor = ReadExecutor {
             host: host.clone(),
             scripts: scripts.clone(),
             access: node.access.clone(),
             cursors: Cursors::new(replies.spool.clone()).into(),
-            replies: replies.clone(),
+            replies,
         };
         let reader = Reader::new(
             host.clone(),
@@ -94,7 +105,8 @@ impl Shared {
             node.metrics.clone(),
             logins.clone(),
             writer.clone(),
-            Views::new(host.clone(), routing.clone(), scripts.clone()),
+            Views::new(host.clone(), routing.clone(), admission.clone()),
+            admission.clone(),
             executor.into(),
         );
         let cut_off = Arc::new(CutOff::new(
@@ -114,7 +126,7 @@ impl Shared {
             settings.clone(),
             scripts.clone(),
             node.access,
-            replies,
+            admission.clone(),
             set_log_level,
             &env,
         );
@@ -131,6 +143,7 @@ impl Shared {
         Shared {
             host,
             env,
+            admission,
             routing,
             scripts,
             settings,

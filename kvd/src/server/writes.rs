@@ -1,25 +1,23 @@
 //! Turns a client's requests into a command batch, and proposes it.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use derive_new::new;
 use kvd_core::keyspace::Db;
 use kvd_core::level::{DATA_TYPES_LEVEL, DOCUMENTS_LEVEL};
 use kvd_core::resp::Reply;
-use tokio::sync::{Semaphore, SemaphorePermit};
 
 use super::blocked::{BlockedClients, Handover};
 use super::host::Host;
-use super::large_writes::{LARGE_BYTES, LargeWrites};
 use super::proposed::{BatchError, Extent, Proposed};
 use super::request::Request;
 use super::session::{Session, Watched};
+use crate::admission::WorkClass;
+use crate::outcome;
 use crate::raft::apply::scripts::rehearsal::has_scripts;
 use crate::raft::entry::{Group, GroupBuilder, Rule};
 use crate::raft::steps::{StepMark, StepMarks};
-
-/// The most connections that read ahead at once. More of them fill the entries without it.
-const READING_AHEAD_MAX: usize = 4;
 
 /// Where apply may cut a batch; see `apply::entries::deferral`.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -42,18 +40,9 @@ pub(super) struct LoggedRequest<'r> {
 pub(crate) struct Writer {
     host: Arc<dyn Host>,
     blocked: Arc<BlockedClients>,
-    #[new(value = "LargeWrites::new()")]
-    large: LargeWrites,
-    #[new(value = "Semaphore::new(READING_AHEAD_MAX)")]
-    reading_ahead: Semaphore,
 }
 
 impl Writer {
-    /// Allows a connection to read its next batch during a proposal.
-    pub(super) fn read_ahead_permit(&self) -> Option<SemaphorePermit<'_>> {
-        self.reading_ahead.try_acquire().ok()
-    }
-
     /// Proposes requests as one step, and returns a reply for each.
     pub(super) async fn propose_whole(
         &self,
@@ -62,11 +51,19 @@ impl Writer {
         watched: &Watched,
     ) -> Result<Vec<Reply>, BatchError> {
         let logged = one_step(requests);
-        let proposed = self.propose(session, &logged, watched, Division::Forbidden, false);
+        let proposed = self.propose(
+            session,
+            &logged,
+            watched,
+            Division::Forbidden,
+            false,
+            Duration::ZERO,
+        );
         proposed.await.map(|(_, replies)| replies)
     }
 
     /// Returns the replies of the requests that were executed. For `is_heavy`, see [`Group::is_heavy`].
+    /// They have already `waited` for their memory.
     pub(super) async fn propose(
         &self,
         session: &mut Session,
@@ -74,12 +71,10 @@ impl Writer {
         watched: &Watched,
         division: Division,
         is_heavy: bool,
+        waited: Duration,
     ) -> Result<(Extent, Vec<Reply>), BatchError> {
-        let bytes: usize = requests(logged).map(Request::bytes).sum();
-        let mut room = None;
-        if bytes >= LARGE_BYTES {
-            let has_leader = || self.host.status().leader.is_some();
-            room = Box::pin(self.large.room_for(bytes, has_leader)).await;
+        if session.entry.cancellation.is_cancelled() {
+            return Err(outcome::overloaded().into());
         }
         let (mut group, selects) = encode(logged, watched, division);
         // The first request was allowed by the oldest version of the user.
@@ -87,6 +82,11 @@ impl Writer {
         group.author = session.tracker.author();
         group.caller = session.script_caller(requests(logged));
         group.is_heavy = is_heavy;
+        let mut ticket = session
+            .entry
+            .ticket(WorkClass::of_bytes(group.bytes()), group.bytes());
+        ticket.arrived -= waited;
+        group.ticket = Some(ticket);
         // A tracking client's scripts add a reply, which only its place distinguishes from a command's.
         if division != Division::Forbidden
             && group.len() > 1
@@ -101,10 +101,6 @@ impl Writer {
             Some(handover) => Box::pin(handover.propose(group)).await,
             None => self.host.propose(group).await,
         };
-        if room.take().is_some() {
-            self.large
-                .record(matches!(proposed, Proposed::Executed { .. }));
-        }
         session.record_write(proposed.index());
         let (extent, mut replies) = match proposed {
             Proposed::Executed {

@@ -201,10 +201,12 @@ fn subscriber(node: &Node, channel: &str) -> Client {
 }
 
 #[test]
-fn the_slowest_of_many_lagging_subscribers_are_closed() {
+fn on_a_full_disk_the_slowest_of_many_lagging_subscribers_are_closed() {
     const LAGGING: usize = 20;
     let (_alone, temp) = (alone(), tempfile::tempdir().unwrap());
-    let node = small_node(temp.path());
+    let mut node = Node::new(temp.path(), "node0", "redb")
+        .with(&["--maxmemory=128mb", "--min-free-bytes=1000000000000000"]);
+    node.start();
     let lagging: Vec<_> = (0..LAGGING)
         .map(|n| subscriber(&node, &n.to_string()))
         .collect();
@@ -271,4 +273,91 @@ fn slow_queries_beside_scans_hold_up_no_other_scan_or_query() {
     for _ in 0..3 {
         light.asks("KEYS 7; FT.SEARCH i * LIMIT 0 0", "[7]; [20000]");
     }
+}
+
+#[test]
+fn lagging_subscribers_under_their_limit_get_every_message_through_the_spool() {
+    const MESSAGES: usize = 500;
+    let _alone = alone();
+    let temp = tempfile::tempdir().unwrap();
+    let node = small_node(temp.path());
+    let mut lagging: Vec<_> = (0..12).map(|n| subscriber(&node, &n.to_string())).collect();
+    let mut publisher = node.client();
+    let message = |n| format!("{n}{}", "x".repeat(50_000));
+    let mut publish = |channel: usize, n| {
+        assert_eq!(
+            publisher.call(&["PUBLISH", &channel.to_string(), &message(n)]),
+            Reply::Int(1)
+        );
+    };
+    for n in 0..MESSAGES {
+        (0..lagging.len()).for_each(|channel| publish(channel, n));
+    }
+    assert!(node.info_number("reply_spool_bytes") > 0);
+    // More arrive while the first are read back.
+    for n in 0..MESSAGES + 100 {
+        for (channel, client) in lagging.iter_mut().enumerate() {
+            assert!(
+                shown(&client.receive().unwrap()) == format!("[message {channel} {}]", message(n))
+            );
+            if n < 100 {
+                publish(channel, MESSAGES + n);
+            }
+        }
+    }
+    assert_fits(&node, "PUBLISH");
+    until("no message is left", || {
+        node.info_number("push_memory_bytes") + node.info_number("reply_spool_bytes") == 0
+    });
+}
+
+#[test]
+fn a_large_value_is_read_beside_an_oversized_query() {
+    let _shared = shared();
+    let temp = tempfile::tempdir().unwrap();
+    let node = small_node(temp.path());
+    large_hashes(&node, 20);
+    let mut client = node.client();
+    client.call(&["SET", "large", &"x".repeat(10 * MB)]);
+    let _endless = endless_query(&node);
+    assert_eq!(client.run("GET large").bytes() / MB, 10);
+    assert_eq!(node.info("cmdstat_ft.aggregate"), None);
+}
+
+#[test]
+fn the_time_limit_ends_a_costly_expression_within_its_row() {
+    let _shared = shared();
+    let temp = tempfile::tempdir().unwrap();
+    let node = small_node(temp.path());
+    large_hashes(&node, 1);
+    let sum = ["strlen(upper(lower(@body)))"; 100].join("+");
+    for step in [format!("APPLY {sum} AS a"), format!("FILTER {sum}")] {
+        let query = format!("FT.AGGREGATE i * TIMEOUT 100 LOAD 1 @body {step}");
+        assert_error(node.client().call(&words(&query)), "Timeout limit");
+    }
+}
+
+#[test]
+fn twenty_large_pages_of_cursors_fit_the_container() {
+    let _alone = alone();
+    let temp = tempfile::tempdir().unwrap();
+    let node = small_node(temp.path());
+    let mut admin = node.client();
+    admin.asks("FT.CREATE i SCHEMA n NUMERIC", "OK");
+    for n in 0..1010 {
+        admin.run(&format!("HSET h{n} n 1 body {}", "x".repeat(15_000)));
+    }
+    let all_open = std::sync::Barrier::new(20);
+    at_once(&node, 20, |mut client| {
+        let first = client.call(&words(
+            "FT.AGGREGATE i * LOAD * WITHCURSOR COUNT 1 TIMEOUT 0",
+        ));
+        all_open.wait();
+        let Reply::Array(first) = first else {
+            panic!("{first:?}")
+        };
+        let page = client.run(&format!("FT.CURSOR READ i {} COUNT 1000", shown(&first[1])));
+        assert_eq!(page.bytes() / MB, 15);
+    });
+    assert_fits(&node, "FT.CURSOR READ");
 }

@@ -14,7 +14,7 @@ mod ballast;
 mod budget;
 
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, Weak};
 use std::time::Duration;
 
@@ -53,8 +53,6 @@ pub(in crate::node) struct DiskGuard {
     budget: Mutex<Budget>,
     store: Mutex<Weak<Store>>,
     below: AtomicBool,
-    /// The batches whose replies are in memory until the spool has taken them.
-    pub(in crate::node) unspooled: AtomicUsize,
 }
 
 impl DiskGuard {
@@ -79,7 +77,6 @@ impl DiskGuard {
             }),
             store: Mutex::default(),
             below: AtomicBool::new(false),
-            unspooled: AtomicUsize::new(0),
         };
         guard.measure_volume();
         guard

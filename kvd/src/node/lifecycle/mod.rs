@@ -26,6 +26,7 @@ use super::timeouts::transport_limits;
 use crate::config::Values;
 use crate::data_dir::{Identity, Stage};
 use crate::env::Listener;
+use crate::env::Watched as _;
 use crate::outcome;
 use crate::raft::transport;
 
@@ -144,8 +145,8 @@ impl Lifecycle {
 
     /// Makes everything durable, and stops Raft.
     pub(super) async fn stop(&self) {
-        let running = self.running_mut().take();
         self.stopped.send_replace(true);
+        let running = self.running_mut().take();
         self.resources.scripts.running.abort_all();
         if let Some(running) = running
             && let Err(error) = running.end().await
@@ -176,6 +177,7 @@ impl Lifecycle {
             }
             match self.identity().stage {
                 Stage::Removed => outcome::removed(),
+                _ if self.stopped.current() => outcome::stopping(),
                 _ => outcome::no_cluster(),
             }
         })

@@ -1,4 +1,4 @@
-//! Disk space for the replies that do not fit in memory.
+//! Disk space for the replies and push messages that do not fit in memory.
 //!
 //! All clients share one file, so they need no descriptors of their own. It has no name, so a crash
 //! leaves nothing behind. Pieces are appended, and each becomes a hole once it has been sent.
@@ -25,6 +25,7 @@ use tokio::time::Instant;
 use crate::env::{Threads, Worker, Workers};
 use crate::log_throttle::Throttle;
 use crate::node::disk::DiskGuard;
+use crate::push::{PushSpool, StoredBytes};
 
 /// Pieces begin at multiples of this, so that a hole frees whole blocks.
 const ALIGNMENT: u64 = 4096;
@@ -68,15 +69,6 @@ pub(crate) struct SpooledPiece {
     crc: u32,
 }
 
-/// See [`ReplySpool::hold_heavy_writes`].
-struct Unspooled(Arc<DiskGuard>);
-
-impl Drop for Unspooled {
-    fn drop(&mut self) {
-        self.0.unspooled.fetch_sub(1, Relaxed);
-    }
-}
-
 impl ReplySpool {
     pub(in crate::node) fn new(
         dir: PathBuf,
@@ -101,13 +93,6 @@ impl ReplySpool {
     pub(crate) fn with_floor(dir: &std::path::Path, floor: u64) -> Self {
         let disk = DiskGuard::new(dir, dir.to_owned(), Some(floor));
         Self::new(dir.to_owned(), Arc::new(disk), Arc::new(Threads))
-    }
-
-    /// Keeps heavy batches out of the log until the result is dropped. Apply can make their replies
-    /// faster than the spool takes them.
-    pub(crate) fn hold_heavy_writes(&self) -> impl Send + use<> {
-        self.disk.unspooled.fetch_add(1, Relaxed);
-        Unspooled(self.disk.clone())
     }
 
     /// The size of all pieces.
@@ -198,6 +183,15 @@ impl ReplySpool {
             len,
             crc,
         })
+    }
+}
+
+impl PushSpool for ReplySpool {
+    fn store(self: Arc<Self>, bytes: Vec<u8>) -> io::Result<StoredBytes> {
+        let mut buffer = OutputBuffer::new();
+        buffer.put_shared(&bytes.into());
+        let piece = self.write(&buffer)?;
+        Ok(Box::new(move || piece.take()))
     }
 }
 

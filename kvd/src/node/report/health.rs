@@ -16,6 +16,7 @@ use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, timeout_at};
 
 use super::throttling::throttling;
+use crate::admission::Admission;
 use crate::data_dir::Identity;
 use crate::metrics::health::reaches_majority;
 use crate::metrics::shards::ShardsStatus;
@@ -72,6 +73,7 @@ pub(in crate::node) struct Reporter {
     core: Arc<Core>,
     barrier: Arc<Barrier>,
     metrics: Arc<NodeMetrics>,
+    admission: Arc<Admission>,
     archiver: Option<Arc<Archiver>>,
     indexer: Arc<Indexer>,
     /// The most recent elections, newest first.
@@ -226,6 +228,12 @@ impl Reporter {
                 log_sync_ms: self.core.fitness().sync_ms,
                 disk_hang: self.core.vitals.hang(),
                 index_refill: self.indexer.refill(),
+                queues: Some(
+                    self.admission
+                        .queues()
+                        .map(|(name, queue)| (name.to_owned(), queue))
+                        .into(),
+                ),
                 gauges: *clients.gauges.locked(),
             },
             committed: status.committed.max(status.applied),

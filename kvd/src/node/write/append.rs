@@ -37,9 +37,10 @@ impl Proposer {
         let bytes = jobs.iter().map(|job| job.group.bytes()).sum();
         self.core.disk.wait_for_space(bytes).await;
         let resets = jobs.iter().any(|job| resets_time(&job.group));
-        let time_ms = match resets {
-            true => self.time.restart_time(term).await,
-            false => self.time.leader_time(term).await,
+        let time_ms = if resets {
+            self.time.restart_time(term).await
+        } else {
+            self.time.leader_time(term).await
         };
         let Some(time_ms) = time_ms else {
             self.try_again(jobs);
@@ -85,7 +86,7 @@ impl Proposer {
         self.metrics.entry(commands as u64);
         let now = Instant::now();
         let phases = self.core.log.phases();
-        if let Some(oldest) = jobs.iter().map(|job| job.since).min() {
+        if let Some(oldest) = jobs.iter().map(|job| job.ticket.arrived).min() {
             phases.queue.note(now.saturating_duration_since(oldest));
         }
         let proposal = Proposal {
@@ -109,8 +110,7 @@ impl Proposer {
                 .overlapped_entries
                 .fetch_add(1, Ordering::Relaxed);
         }
-        let has_heavy = jobs.iter().any(|job| job.group.is_heavy);
-        let heavy = has_heavy.then(|| self.heavy.begin_entry());
+        let long = self.long.begin_entry(&jobs);
         let unanswered = self.lingering.begin_entry(jobs.len(), commands);
         let uncommitted = Arc::new(uncommitted);
         let deadline = now + self.core.settings.write_timeout;
@@ -128,7 +128,7 @@ impl Proposer {
                 }
                 Ok((index, EntryOutcome::Applied(batches))) => {
                     this.publisher.publish_all(messages);
-                    this.settle_entry(index, jobs, batches, heavy);
+                    this.settle_entry(index, jobs, batches, long);
                 }
                 Err(ClientWriteError::ForwardToLeader(_)) => this.try_again(jobs),
                 Err(_) if planted!("sent_again") => this.try_again(jobs),

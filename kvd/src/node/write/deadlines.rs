@@ -2,26 +2,20 @@
 //!
 //! A batch that is still queued can be withdrawn, so its error is definite. Once it is appended, it
 //! has the write timeout to commit, after which its outcome is unknown. Time spent behind a slow
-//! script or a long apply does not count towards either deadline. A committed entry also waits longer
-//! for a throttled engine, since the retry of its client would only add to the backlog.
+//! script, a long apply or a throttled engine does not count for a queued batch. A committed entry has
+//! no deadline, since its client must get what it has popped.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard, Weak};
-use std::time::Duration;
 
 use kvd_core::lock::Locked as _;
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::{Instant, sleep};
 
-use super::{Job, Outcome, refuse};
+use super::{Job, Outcome, refuse, reject};
+use crate::admission::limits::REVIEW_INTERVAL;
 use crate::node::core::Leadership;
 use crate::node::write::Proposer;
-
-/// How often deadlines are checked.
-const CHECK_INTERVAL: Duration = Duration::from_millis(50);
-
-/// A committed entry waits for a throttled engine for this many further write timeouts.
-const THROTTLED_TIMEOUTS_MAX: u32 = 2;
 
 /// The batches of an appended entry, until its outcome or its deadline takes them.
 pub(super) struct Appended(Mutex<Vec<Job>>);
@@ -71,8 +65,6 @@ struct Entry {
     /// Dropped at the commit.
     uncommitted: Weak<OwnedSemaphorePermit>,
     deadline: Instant,
-    /// It stays after the throttling has ended, so that apply has time to reach the entry.
-    grace: Duration,
 }
 
 impl InFlight {
@@ -88,22 +80,15 @@ impl InFlight {
             jobs: Arc::downgrade(&jobs),
             uncommitted: Arc::downgrade(uncommitted),
             deadline,
-            grace: Duration::ZERO,
         });
         jobs
     }
 
-    /// Times out overdue entries. Committed ones are first given until `extension`, if there is one,
-    /// and may be overdue by `grace`.
-    fn expire(&self, now: Instant, extension: Option<Instant>, grace: Duration) {
-        for entry in self.unfinished().iter_mut() {
-            let mut deadline = entry.deadline;
-            if entry.uncommitted.strong_count() == 0 {
-                entry.deadline = extension.unwrap_or(entry.deadline);
-                entry.grace = entry.grace.max(grace);
-                deadline = entry.deadline + entry.grace;
-            }
-            if deadline <= now
+    /// Times out the overdue entries that are not committed, or all if this node `cannot_apply`.
+    fn expire(&self, now: Instant, cannot_apply: bool) {
+        for entry in self.unfinished().iter() {
+            if entry.deadline <= now
+                && (cannot_apply || entry.uncommitted.strong_count() > 0)
                 && let Some(jobs) = entry.jobs.upgrade()
             {
                 for job in jobs.take() {
@@ -125,7 +110,7 @@ impl Proposer {
     /// It must not run on the Raft thread, which a slow disk can block.
     pub(in crate::node) async fn run_deadlines(proposer: Weak<Self>) {
         while let Some(proposer) = {
-            sleep(CHECK_INTERVAL).await;
+            sleep(REVIEW_INTERVAL).await;
             proposer.upgrade()
         } {
             proposer.expire();
@@ -134,16 +119,12 @@ impl Proposer {
 
     fn expire(&self) {
         let (now, write_timeout) = (Instant::now(), self.core.settings.write_timeout);
-        let extension = self.core.is_in_long_apply().then(|| now + write_timeout);
-        let grace = if self.core.machine.flusher().is_throttled() {
-            THROTTLED_TIMEOUTS_MAX * write_timeout
-        } else {
-            Duration::ZERO
-        };
-        self.in_flight.expire(now, extension, grace);
+        self.in_flight
+            .expire(now, self.core.vitals.sidelined().is_some());
         self.parked
             .expire(|job| job.hold_until + write_timeout <= now);
         self.expire_queued();
+        self.review_queue();
     }
 
     /// Answers the queued batches that cannot wait any longer.
@@ -156,21 +137,25 @@ impl Proposer {
         let script_time = script_time.filter(|_| !self.parked.is_waiting());
         let busy = script_time.and_then(|time| self.runner.scripts().running.busy_after(time));
         let is_held_up = match self.core.leadership() {
-            Leadership::Mine { .. } => script_time.is_some() || self.core.is_in_long_apply(),
+            Leadership::Mine { .. } => {
+                script_time.is_some()
+                    || self.core.is_in_long_apply()
+                    || self.core.machine.flusher().is_throttled()
+            }
             // The leader bounds the requests that hold the permits.
             _ => self.forwards.is_reached(),
         };
-        self.finish_queued(|job| {
+        if has_leader && let Some(busy) = busy {
+            reject(self.extract_queued(|job| !job.waits_for_scripts()), &busy);
+        }
+        refuse(self.extract_queued(|job| {
             if !has_leader {
-                return (job.hold_until <= now || job.term.is_some()).then_some(Outcome::Refused);
-            }
-            if let Some(busy) = busy.as_ref().filter(|_| !job.waits_for_scripts()) {
-                return Some(Outcome::Rejected(busy.clone()));
+                return job.hold_until <= now || job.term.is_some();
             }
             if is_held_up {
                 job.hold_until = now + self.core.settings.hold;
             }
-            (job.hold_until + self.core.settings.write_timeout <= now).then_some(Outcome::Refused)
-        });
+            job.hold_until + self.core.settings.write_timeout <= now
+        }));
     }
 }

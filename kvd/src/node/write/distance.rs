@@ -49,10 +49,15 @@ impl Distance {
         self.delays.locked().spacing()
     }
 
+    /// The least time of a commit.
+    pub(super) fn commit_time(&self) -> Duration {
+        let delays = self.delays.locked();
+        delays.round_trip + delays.sync_time
+    }
+
     /// Whether a commit takes much longer than a client needs to send its next batch.
     pub(super) fn has_slow_commits(&self) -> bool {
-        let delays = self.delays.locked();
-        delays.round_trip + delays.sync_time >= SLOW_COMMIT_MIN
+        self.commit_time() >= SLOW_COMMIT_MIN
     }
 
     /// Measures until the node stops.

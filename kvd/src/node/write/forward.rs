@@ -1,28 +1,38 @@
 //! Forwarding: a follower sends its batches to the leader. If the response is lost, or the leader
 //! changes first, the follower learns their outcomes from its own log.
+//!
+//! Forwarded batches wait in the leader's queue like its own. A long one that has to wait is sent again
+//! in a request of its own. The follower reports a client that has gone meanwhile.
 
 use std::collections::HashMap;
+use std::convert::Infallible;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use kvd_core::level::CHECKED_FORWARD_LEVEL;
+use futures_util::future::join_all;
+use kvd_core::level::{CHECKED_FORWARD_LEVEL, STEPS_LEVEL};
 use kvd_core::lock::Locked as _;
 use kvd_core::planted;
 use kvd_core::resp::Reply;
 use tokio::sync::{OwnedSemaphorePermit, oneshot};
-use tokio::time::{Instant, sleep_until};
+use tokio::time::{Instant, sleep, sleep_until};
 
 use super::{Job, Outcome};
+use crate::admission::limits::WAKE_INTERVAL;
 use crate::env::{self, BoxFuture, Watched as _};
 use crate::node::core::{AskError, Leadership};
 use crate::node::messages::{Request, Response};
 use crate::node::types::Written;
 use crate::node::write::Proposer;
+use crate::outcome;
 use crate::raft::apply::entries::outcome::AppliedBatch;
 use crate::raft::apply::scripts::rehearsal::has_scripts;
 use crate::raft::entry::Group;
 use crate::raft::{Member, NodeId};
+
+/// The most reports of gone clients that one request has in flight.
+const REPORTS_MAX: usize = 32;
 
 /// The member that batches are forwarded to.
 pub(super) struct Leader {
@@ -81,17 +91,25 @@ impl Proposer {
         &self,
         term: u64,
         groups: Vec<Group>,
+        may_wait: bool,
     ) -> Response {
         let _fetched = self.fetch(&groups).await;
         let shares_response =
             groups.len() > 1 && self.core.feature_level() >= CHECKED_FORWARD_LEVEL;
+        let blocks_follower =
+            shares_response || !may_wait && self.core.feature_level() >= STEPS_LEVEL;
+        // The follower needs a definite answer before its own deadline.
+        let deadline = Instant::now() + self.forward_patience() - self.core.settings.write_timeout;
         let mut jobs = Vec::with_capacity(groups.len());
         let queue = |group: Group| {
             let commands = group.len().max(1);
-            let (job, outcome) = Job::new(group, Duration::ZERO);
+            let (mut job, outcome) = Job::new(group, Duration::ZERO);
+            job.ticket.deadline = deadline;
+            job.ticket.cancellation = (!job.group.is_internal()).then(Arc::default);
             jobs.push(Job {
                 term: Some(term),
                 shares_response,
+                blocks_follower,
                 ..job
             });
             (outcome, commands)
@@ -116,6 +134,69 @@ impl Proposer {
             // The outcomes differ between the batches. The origin resolves them from its own log.
             _ => Response::Unknown,
         }
+    }
+
+    /// Marks the ticket of a batch from `origin`. The answer is a refusal if the batch is not queued now.
+    pub(in crate::node) fn client_gone(
+        &self,
+        origin: NodeId,
+        sequence: u64,
+        is_cancelled: bool,
+    ) -> Response {
+        let queue = self.queue.locked();
+        let job = queue
+            .iter()
+            .find(|job| job.group.origin == origin && job.group.sequence == sequence);
+        let Some(client) = job.and_then(|job| job.ticket.cancellation.as_ref()) else {
+            return Response::Refused;
+        };
+        if is_cancelled {
+            client.cancel();
+        } else {
+            client.close();
+        }
+        Response::Reply(Reply::Ok)
+    }
+
+    /// Reports to the leader when clients of these forwarded batches close or are cancelled.
+    async fn report_gone_clients(&self, leader: &Leader, jobs: &[Job]) -> Infallible {
+        let mut known = vec![None; jobs.len()];
+        loop {
+            sleep(WAKE_INTERVAL).await;
+            let mut reports = Vec::new();
+            for (job, known) in jobs.iter().zip(&mut known) {
+                job.ticket.watch_client();
+                let is_cancelled = job.ticket.is_cancelled();
+                let is_news =
+                    (is_cancelled || job.ticket.is_closed()) && *known != Some(is_cancelled);
+                if is_news
+                    && reports.len() < REPORTS_MAX
+                    && self.core.feature_level() >= STEPS_LEVEL
+                {
+                    reports.push(async move {
+                        let request = Request::ClientGone {
+                            sequence: job.group.sequence,
+                            is_cancelled,
+                        };
+                        let deadline = Instant::now() + self.core.peer_timeout();
+                        if let Ok(Response::Reply(_)) = self
+                            .core
+                            .ask(leader.id, &leader.member, &request, deadline)
+                            .await
+                        {
+                            *known = Some(is_cancelled);
+                        }
+                    });
+                }
+            }
+            join_all(reports).await;
+        }
+    }
+
+    /// How long a follower waits for the response of a leader that enforces deadlines.
+    fn forward_patience(&self) -> Duration {
+        self.core.settings.hold
+            + 2 * (self.core.settings.write_timeout + self.core.script_wait_max())
     }
 
     /// Sends batches to the leader, and settles their outcomes.
@@ -143,15 +224,18 @@ impl Proposer {
         };
         // The leader enforces the deadlines, unless it runs an older version, and the transport
         // detects a dead one.
-        let patience = match is_checked || has_scripts(&groups) {
-            true => {
-                self.core.settings.hold
-                    + 2 * (self.core.settings.write_timeout + self.core.script_wait_max())
-            }
-            false => self.core.settings.write_timeout,
+        let patience = if is_checked || has_scripts(&groups) {
+            self.forward_patience()
+        } else {
+            self.core.settings.write_timeout
         };
         let term = leader.term;
-        let request = Request::Forward { term, groups };
+        let may_wait = permit.is_none() && self.core.feature_level() >= STEPS_LEVEL;
+        let request = Request::Forward {
+            term,
+            groups,
+            may_wait,
+        };
         let asked = self
             .core
             .ask(leader.id, &leader.member, &request, sent.at + patience);
@@ -164,6 +248,7 @@ impl Proposer {
             biased;
             outcomes = &mut asked => outcomes,
             () = next_leader => Vec::new(),
+            never = self.report_gone_clients(&leader, &jobs) => match never {},
         };
         drop(permit);
         let (mut answered, mut late) = (answered.into_iter(), Vec::new());
@@ -235,11 +320,22 @@ impl Proposer {
                 // The time that its script ran on the leader was no wait for a leader.
                 let is_over = job.hold_until <= Instant::now();
                 if is_over && !job.is_renewed && has_scripts([&job.group]) {
-                    (job.hold_until, job.is_renewed) = (job.hold_until + sent.at.elapsed(), true);
+                    job.hold_until += sent.at.elapsed();
+                    job.is_renewed = true;
                 }
                 self.try_again(vec![job]);
             }
             Outcome::SendAlone => drop(env::spawn(self.forward_alone(sent.to.clone(), job))),
+            Outcome::Rejected(error) => {
+                // The leader cannot cancel the later batches of this client.
+                if job.ticket.is_closed()
+                    && error == outcome::overloaded()
+                    && let Some(client) = &job.ticket.cancellation
+                {
+                    client.cancel();
+                }
+                job.finish(Outcome::Rejected(error));
+            }
             outcome => job.finish(outcome),
         }
     }
@@ -250,7 +346,21 @@ impl Proposer {
         leader: Arc<Leader>,
         job: Job,
     ) -> BoxFuture<'static, ()> {
-        Box::pin(self.clone().forward(leader, vec![job], None))
+        let this = self.clone();
+        Box::pin(async move {
+            let Ok(_grant) = this.admission.forwards.take(&job.ticket, 1).await else {
+                return job.finish(Outcome::Rejected(outcome::overloaded()));
+            };
+            if job.done.is_closed() {
+                return;
+            }
+            match this.core.leadership() {
+                Leadership::Other { term, .. } if term == leader.term => {
+                    this.forward(leader, vec![job], None).await
+                }
+                _ => this.try_again(vec![job]),
+            }
+        })
     }
 }
 

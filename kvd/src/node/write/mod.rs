@@ -8,7 +8,8 @@
 //! A follower forwards the queue in one request, with the term that the leader must still lead.
 //! Without a leader that is in contact, batches are held for a bounded time (see `deadlines`).
 //!
-//! Light batches pass those that apply has deferred (see `heavy`).
+//! Short batches pass long ones (see `queue`), which are paced (see `heavy`). While the engine is at
+//! its limit, all wait in the queue, where they can still be refused.
 //!
 //! Scripts run before the append (see `scripts`), possibly while the previous entry commits (see
 //! `pipeline`).
@@ -29,8 +30,9 @@ mod queue;
 mod runner;
 mod scripts;
 
-use std::collections::VecDeque;
-use std::sync::{Arc, Mutex};
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
 use derive_new::new;
@@ -47,9 +49,10 @@ pub(super) use self::flight::ENTRIES_IN_FLIGHT_MAX;
 use self::flight::{FlightLimit, FlightShare};
 use self::forward::Leader;
 pub(super) use self::forward::Origins;
-use self::heavy::HeavyBatches;
+use self::heavy::LongBatches;
 use self::linger::Linger;
 use self::pipeline::{Pipeline, Predecessors};
+use self::queue::JobQueue;
 pub(super) use self::runner::ScriptRunner;
 use self::scripts::ScriptClock;
 use super::core::{Core, Leadership};
@@ -57,7 +60,9 @@ use super::peer::publish::Publisher;
 use super::setup::NodeMetrics;
 use super::time::Timekeeper;
 use crate::access::Access;
+use crate::admission::{Admission, Ticket, WorkClass};
 use crate::env::BoxFuture;
+use crate::raft::apply::costs::BatchKind;
 use crate::raft::apply::entries::outcome::AppliedBatch;
 use crate::raft::apply::fetch::starts_with_blocking;
 use crate::raft::entry::{Group, GroupBuilder};
@@ -84,14 +89,18 @@ pub(super) enum Outcome {
     Unknown,
     /// The same, because its entry has missed its deadline.
     TimedOut,
-    /// It was not applied. It is slow or deferred, so it must be forwarded in a request of its own.
+    /// It was not applied. It is long, so it must be forwarded in a request of its own.
     SendAlone,
 }
 
 /// A batch that waits for its outcome.
 pub(super) struct Job {
     group: Group,
-    since: Instant,
+    ticket: Ticket,
+    /// Computed when it is first needed.
+    kind: OnceLock<Option<BatchKind>>,
+    /// How long it is expected to execute; zero for a short batch.
+    expected_time: Duration,
     /// The deadline for finding a leader.
     hold_until: Instant,
     /// Set for a forwarded batch: it is appended only if this node leads this term, and is never
@@ -103,22 +112,36 @@ pub(super) struct Job {
     grant: Option<u64>,
     /// It was forwarded together with other batches, which wait for the same response.
     shares_response: bool,
+    /// It was forwarded in one of the few requests that its follower's short batches need.
+    blocks_follower: bool,
     /// The hold has been started again after a slow script.
     is_renewed: bool,
     done: oneshot::Sender<Outcome>,
 }
 
+impl AsRef<Ticket> for Job {
+    fn as_ref(&self) -> &Ticket {
+        &self.ticket
+    }
+}
+
 impl Job {
     fn new(mut group: Group, hold: Duration) -> (Job, oneshot::Receiver<Outcome>) {
-        let (since, (done, outcome)) = (Instant::now(), oneshot::channel());
+        let (done, outcome) = oneshot::channel();
+        let ticket = group.ticket.take().unwrap_or_else(|| {
+            Ticket::new(WorkClass::of_bytes(group.bytes()), group.bytes(), None)
+        });
         let job = Job {
             grant: group.grant.take(),
             group,
-            since,
-            hold_until: since + hold,
+            ticket,
+            kind: OnceLock::new(),
+            expected_time: Duration::ZERO,
+            hold_until: Instant::now() + hold,
             term: None,
             raises: None,
             shares_response: false,
+            blocks_follower: false,
             is_renewed: false,
             done,
         };
@@ -146,9 +169,13 @@ pub(super) struct Proposer {
     publisher: Arc<Publisher>,
     metrics: Arc<NodeMetrics>,
     access: Arc<Access>,
+    admission: Arc<Admission>,
     runner: ScriptRunner,
     #[new(default)]
-    queue: Mutex<VecDeque<Job>>,
+    queue: Mutex<JobQueue>,
+    /// The last batch to end has missed a deadline.
+    #[new(default)]
+    is_failing: AtomicBool,
     #[new(default)]
     wake: Notify,
     /// The earliest time to retry refused batches.
@@ -172,7 +199,7 @@ pub(super) struct Proposer {
     #[new(default)]
     pipeline: Pipeline,
     #[new(default)]
-    heavy: Arc<HeavyBatches>,
+    long: Arc<LongBatches>,
 }
 
 /// A permit to append one entry.
@@ -188,6 +215,8 @@ struct AppendPermit {
 impl Proposer {
     /// Waits until the next entry may be appended.
     async fn permit(&self, last_sent: Instant) -> AppendPermit {
+        // If the flusher has stopped, so does Raft.
+        drop(self.core.machine.flusher().below_limit().await);
         let mut share = FlightShare::Usual;
         if let Some(spacing) = self.distance.spacing() {
             self.gather(&self.uncommitted, last_sent + spacing).await;
@@ -278,7 +307,12 @@ impl Proposer {
         } else {
             Duration::ZERO
         };
-        Job::new(group, hold)
+        let (mut job, outcome) = Job::new(group, hold);
+        // Otherwise the deadlines of large requests would add up, as each waits for another's memory.
+        if self.is_failing.load(Relaxed) {
+            job.hold_until = job.ticket.arrived + hold;
+        }
+        (job, outcome)
     }
 
     /// Returns the job if it belongs in the queue.
@@ -297,7 +331,12 @@ impl Proposer {
     }
 
     async fn wait_for(&self, outcome: oneshot::Receiver<Outcome>) -> Result<AppliedBatch, Reply> {
-        match outcome.await {
+        let outcome = outcome.await;
+        let has_failed = matches!(outcome, Ok(Outcome::Refused | Outcome::TimedOut));
+        if self.is_failing.load(Relaxed) != has_failed {
+            self.is_failing.store(has_failed, Relaxed);
+        }
+        match outcome {
             Ok(Outcome::Rejected(error)) => Err(error),
             Ok(Outcome::Done(applied)) => Ok(applied),
             Ok(Outcome::Refused | Outcome::SendAlone) => {
@@ -396,7 +435,7 @@ impl Proposer {
                         permit = self.forward_permit(last_sent) => permit,
                     };
                     last_sent = Instant::now();
-                    let jobs = self.take(usize::MAX);
+                    let jobs = self.take_for_request();
                     let (forwarded, own): (Vec<_>, Vec<_>) =
                         jobs.into_iter().partition(|job| job.term.is_some());
                     refuse(forwarded);

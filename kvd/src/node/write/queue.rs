@@ -1,29 +1,85 @@
 //! The proposer's queue: which batches the next entry takes, and which ones come back from it.
+//!
+//! A batch is long if it is large, if apply has deferred it, or if its kind has executed for long. An
+//! entry takes a few long batches and then the short ones. If a short batch has already waited for a
+//! long one, the entry takes only short ones. Neither class can therefore starve.
 
-use std::collections::VecDeque;
-use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
 
 use kvd_core::lock::Locked as _;
 use kvd_core::resp::Reply;
 use kvd_core::work::ENTRY_WORK;
 use tokio::time::Instant;
 
-use super::heavy::HeavyEntry;
-use super::{ENTRY_BYTES_MAX, ENTRY_COMMANDS_MAX, Job, Outcome, Proposer};
+use super::heavy::{LongAllowance, LongEntry};
+use super::{ENTRY_BYTES_MAX, ENTRY_COMMANDS_MAX, Job, Outcome, Proposer, reject};
+use crate::admission::limits::{
+    HIGH_DELAY, LARGE_BYTES, LONG_WRITE_TIME, LONG_WRITES_IN_FLIGHT, OVERLOAD_SHORT_WRITES_MIN,
+};
+use crate::admission::{WaitQueue, WorkClass};
+use crate::outcome;
+use crate::raft::apply::costs::BatchKind;
 use crate::raft::apply::entries::outcome::{AppliedBatch, BatchOutcome};
+
+pub(super) struct JobQueue {
+    short: WaitQueue<Job>,
+    long: WaitQueue<Job>,
+}
+
+impl Default for JobQueue {
+    fn default() -> Self {
+        JobQueue {
+            short: WaitQueue::overloaded_from(OVERLOAD_SHORT_WRITES_MIN),
+            long: WaitQueue::default(),
+        }
+    }
+}
+
+impl JobQueue {
+    pub(super) fn len(&self) -> usize {
+        self.short.len() + self.long.len()
+    }
+
+    pub(super) fn iter(&self) -> impl Iterator<Item = &Job> + Clone {
+        self.long.iter().chain(self.short.iter())
+    }
+
+    fn of(&mut self, class: WorkClass) -> &mut WaitQueue<Job> {
+        match class {
+            WorkClass::Short => &mut self.short,
+            WorkClass::Long => &mut self.long,
+        }
+    }
+
+    fn both(&mut self) -> [&mut WaitQueue<Job>; 2] {
+        [&mut self.short, &mut self.long]
+    }
+}
+
+/// The batches of the next entry or forwarded request.
+#[derive(Default)]
+struct Selection {
+    jobs: Vec<Job>,
+    commands: usize,
+    bytes: usize,
+    work: u64,
+}
 
 impl Proposer {
     pub(super) fn push(&self, job: Job) {
         self.push_all([job]);
     }
 
-    pub(super) fn push_all(&self, jobs: impl IntoIterator<Item = Job>) {
-        let waiting = {
-            let mut queue = self.queue.locked();
-            drop_given_up(&mut queue);
-            queue.extend(jobs);
-            queue.len()
-        };
+    pub(super) fn push_all(&self, mut jobs: impl AsMut<[Job]> + IntoIterator<Item = Job>) {
+        for job in jobs.as_mut() {
+            self.classify(job);
+        }
+        let mut queue = self.queue.locked();
+        for job in jobs {
+            self.enqueue(&mut queue, job);
+        }
+        let waiting = queue.len();
+        drop(queue);
         self.lingering.pushed(waiting);
         self.wake.notify_one();
     }
@@ -31,73 +87,66 @@ impl Proposer {
     pub(super) fn push_back_to_front(&self, jobs: Vec<Job>) {
         let mut queue = self.queue.locked();
         for job in jobs.into_iter().rev() {
-            queue.push_front(job);
+            queue.of(job.ticket.class).put_back(job);
         }
     }
 
-    /// Takes the batches that fit into one entry, with at most `heavy_max` heavy ones.
-    pub(super) fn take(&self, mut heavy_max: usize) -> Vec<Job> {
-        let mut queue = self.queue.locked();
-        let (mut commands, mut bytes, mut taken) = (0, 0, Vec::new());
-        let mut work = 0;
-        let mut passed = Vec::new();
-        while let Some(job) = {
-            drop_given_up(&mut queue);
-            queue.front()
-        } {
-            if job.group.is_heavy && heavy_max == 0 {
-                passed.extend(queue.pop_front());
-                continue;
-            }
-            heavy_max -= usize::from(job.group.is_heavy);
-            commands += job.group.len();
-            bytes += job.group.bytes();
-            work += self.core.machine.estimated_work(&job.group);
-            let is_full =
-                commands > ENTRY_COMMANDS_MAX || bytes > ENTRY_BYTES_MAX || work > ENTRY_WORK;
-            if is_full && !taken.is_empty() {
-                break;
-            }
-            taken.extend(queue.pop_front());
-        }
-        for job in passed.into_iter().rev() {
-            queue.push_front(job);
-        }
-        taken
+    /// Takes the batches of the leader's next entry.
+    pub(super) fn take_for_entry(&self) -> Vec<Job> {
+        self.take(|| self.long_allowance())
     }
 
-    /// How many heavy batches the next entry may take.
-    pub(super) fn heavy_allowance(&self) -> usize {
-        if self.core.disk.unspooled.load(Relaxed) > 0 {
-            return 0;
-        }
-        self.heavy.allowance(|| {
-            let table = self.core.machine.store().counters();
-            let room = table
-                .unflushed_bytes_max
-                .saturating_sub(table.unflushed.bytes);
-            table.unflushed.bytes >= table.flush_bytes && (room as u64) < 2 * ENTRY_WORK
-        })
+    /// Takes the batches of a follower's next request. The leader paces them.
+    pub(super) fn take_for_request(&self) -> Vec<Job> {
+        let jobs = self.take(|| LongAllowance::UNLIMITED);
+        // That only records the turn of the long batches.
+        drop(self.long.begin_entry(&jobs));
+        jobs
     }
 
-    /// Whether all queued batches have to wait for the last heavy entry.
+    /// Whether all queued batches have to wait for the long ones in flight.
     pub(super) fn is_paced(&self) -> bool {
-        self.heavy_allowance() == 0 && self.queue.locked().iter().all(|job| job.group.is_heavy)
+        let queue = self.queue.locked();
+        queue.short.is_empty()
+            && queue
+                .long
+                .peek()
+                .is_some_and(|next| !self.long_allowance().admits(next))
     }
 
     pub(super) fn is_empty(&self) -> bool {
-        self.queue.locked().is_empty()
+        self.queue.locked().len() == 0
     }
 
-    /// Removes and finishes the queued batches for which `outcome` has one.
-    pub(super) fn finish_queued(&self, mut outcome: impl FnMut(&mut Job) -> Option<Outcome>) {
+    /// Removes the queued batches for which `leaves` holds.
+    pub(super) fn extract_queued(&self, mut leaves: impl FnMut(&mut Job) -> bool) -> Vec<Job> {
         let mut queue = self.queue.locked();
-        for mut job in std::mem::take(&mut *queue) {
-            match outcome(&mut job) {
-                Some(outcome) => job.finish(outcome),
-                None => queue.push_back(job),
+        queue
+            .both()
+            .into_iter()
+            .flat_map(|class| class.extract(&mut leaves))
+            .collect()
+    }
+
+    /// Applies the rules of admission control, and reports the queue's state.
+    pub(super) fn review_queue(&self) {
+        let has_leader = self.core.has_leader();
+        let mut queue = self.queue.locked();
+        for class in queue.both() {
+            if !has_leader {
+                class.excuse_delay();
             }
+            reject(class.review(), &outcome::overloaded());
+            class.extract(|job| job.done.is_closed());
         }
+        for job in queue
+            .long
+            .extract(|job| self.must_go_alone(job, job.ticket.arrived.elapsed()))
+        {
+            job.finish(Outcome::SendAlone);
+        }
+        self.admission
+            .report_writes(queue.short.status().merge(queue.long.status()));
     }
 
     /// Finishes or defers each batch of entry `index`.
@@ -106,46 +155,153 @@ impl Proposer {
         index: u64,
         jobs: Vec<Job>,
         batches: Vec<Vec<Reply>>,
-        heavy: Option<HeavyEntry>,
+        long: Option<LongEntry>,
     ) {
         let mut fitted = 0;
-        for (job, replies) in jobs.into_iter().zip(batches) {
+        let mut deferred = Vec::new();
+        for (mut job, replies) in jobs.into_iter().zip(batches) {
             let applied = AppliedBatch::decode(index, replies, &job.group);
-            if matches!(applied.outcome, BatchOutcome::Deferred) {
-                self.defer(job);
-            } else {
+            if !matches!(applied.outcome, BatchOutcome::Deferred) {
                 fitted += usize::from(job.group.is_heavy);
                 job.finish(Outcome::Done(applied));
+            } else if job.shares_response {
+                job.finish(Outcome::SendAlone);
+            } else {
+                job.group.is_heavy = true;
+                job.ticket.class = WorkClass::Long;
+                deferred.push(job);
             }
         }
-        let Some(heavy) = heavy else { return };
-        heavy.end(fitted);
+        if !deferred.is_empty() {
+            self.push_back_to_front(deferred);
+            self.wake.notify_one();
+        }
+        let Some(long) = long else { return };
+        long.end(fitted);
         // The queue advances, so its batches have not been waiting for a leader.
-        let (now, hold) = (Instant::now(), self.core.settings.hold);
-        for job in self.queue.locked().iter_mut() {
-            // A follower needs a definite answer before its own deadline.
-            let from = if job.term.is_some() { job.since } else { now };
-            job.hold_until = job.hold_until.max(from + hold);
+        let hold_until = Instant::now() + self.core.settings.hold;
+        for job in self
+            .queue
+            .locked()
+            .both()
+            .into_iter()
+            .flat_map(WaitQueue::iter_mut)
+        {
+            job.hold_until = hold_until;
         }
         self.wake.notify_one();
     }
 
-    /// Puts back a batch that apply has deferred, before all younger ones so that it cannot starve.
-    fn defer(&self, mut job: Job) {
-        if job.shares_response {
-            return job.finish(Outcome::SendAlone);
+    fn classify(&self, job: &mut Job) {
+        let costs = self.core.machine.costs();
+        if costs.has_long_kinds()
+            && let Some(kind) = *job.kind.get_or_init(|| BatchKind::of(&job.group))
+        {
+            let estimate = Some(costs.estimate(kind)).filter(|time| *time >= LONG_WRITE_TIME);
+            job.expected_time = estimate.unwrap_or_default();
         }
-        job.group.is_heavy = true;
+        if job.group.is_heavy || !job.expected_time.is_zero() {
+            job.ticket.class = WorkClass::Long;
+        }
+    }
+
+    fn enqueue(&self, queue: &mut JobQueue, job: Job) {
+        if job.ticket.class == WorkClass::Long && self.must_go_alone(&job, queue.long.delay()) {
+            job.finish(Outcome::SendAlone);
+        } else if let Some(refused) = queue.of(job.ticket.class).push(job) {
+            refused.finish(Outcome::Rejected(outcome::overloaded()));
+        }
+    }
+
+    /// Whether a long batch that waits for `delay` would hold up the short ones of its follower.
+    fn must_go_alone(&self, job: &Job, delay: Duration) -> bool {
+        // Sending a large one again costs more than a short wait.
+        job.blocks_follower
+            && delay >= self.long_time_max()
+            && (job.ticket.bytes < LARGE_BYTES || delay >= HIGH_DELAY)
+    }
+
+    fn take(&self, allowance: impl FnOnce() -> LongAllowance) -> Vec<Job> {
         let mut queue = self.queue.locked();
-        let older = queue.iter().take_while(|other| other.since <= job.since);
-        let place = older.count();
-        queue.insert(place, job);
-        drop(queue);
-        self.wake.notify_one();
+        if self.core.machine.costs().has_long_kinds() {
+            // The first of a burst may have executed since the others arrived.
+            for job in queue.both().into_iter().flat_map(WaitQueue::iter_mut) {
+                self.classify(job);
+            }
+            for job in queue
+                .short
+                .extract(|job| job.ticket.class == WorkClass::Long)
+            {
+                self.enqueue(&mut queue, job);
+            }
+        }
+        let mut selection = Selection::default();
+        if self.is_turn_of_long(&queue) {
+            let mut allowance = allowance();
+            self.select(&mut selection, &mut queue.long, |job| allowance.admits(job));
+        }
+        self.select(&mut selection, &mut queue.short, |_| true);
+        selection.jobs
     }
-}
 
-/// Drops batches at the front whose clients have gone, so that they do not take effect much later.
-fn drop_given_up(queue: &mut VecDeque<Job>) {
-    while queue.pop_front_if(|job| job.done.is_closed()).is_some() {}
+    fn is_turn_of_long(&self, queue: &JobQueue) -> bool {
+        let Some(next) = queue.long.peek() else {
+            return false;
+        };
+        let is_passed = queue
+            .short
+            .peek()
+            .is_some_and(|short| self.long.have_passed(short));
+        // Otherwise the classes share the entry, and need not take turns at the commits.
+        let would_wait_again = next.ticket.bytes >= LARGE_BYTES
+            || queue.short.delay() + next.expected_time >= self.long_time_max();
+        !(is_passed && would_wait_again)
+    }
+
+    /// Moves batches from `queue` to `selection` while they fit.
+    fn select(
+        &self,
+        selection: &mut Selection,
+        queue: &mut WaitQueue<Job>,
+        mut admits: impl FnMut(&Job) -> bool,
+    ) {
+        while let Some(job) = queue.pop_if(|_| true) {
+            if job.done.is_closed() || job.ticket.is_cancelled() {
+                job.finish(Outcome::Rejected(outcome::overloaded()));
+                continue;
+            }
+            let commands = selection.commands + job.group.len();
+            let bytes = selection.bytes + job.group.bytes();
+            let work = selection.work + self.core.machine.estimated_work(&job.group);
+            let is_full =
+                commands > ENTRY_COMMANDS_MAX || bytes > ENTRY_BYTES_MAX || work > ENTRY_WORK;
+            if is_full && !selection.jobs.is_empty() || !admits(&job) {
+                return queue.put_back(job);
+            }
+            selection.commands = commands;
+            selection.bytes = bytes;
+            selection.work = work;
+            selection.jobs.push(job);
+        }
+    }
+
+    /// Apply must have enough to do during a commit.
+    fn long_time_max(&self) -> Duration {
+        LONG_WRITES_IN_FLIGHT + 2 * self.distance.commit_time()
+    }
+
+    fn long_allowance(&self) -> LongAllowance {
+        let mut allowance = self.long.allowance(self.long_time_max(), || {
+            let table = self.core.machine.store().counters();
+            let room = table
+                .unflushed_bytes_max
+                .saturating_sub(table.unflushed.bytes);
+            table.unflushed.bytes >= table.flush_bytes && (room as u64) < 2 * ENTRY_WORK
+        });
+        // Apply can make replies faster than the spool takes them.
+        if self.admission.reply_overdraft.used() > 0 {
+            allowance.heavy = 0;
+        }
+        allowance
+    }
 }

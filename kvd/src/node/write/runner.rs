@@ -45,6 +45,7 @@ impl ScriptRunner {
         // Not the whole core: a script that is still running must not keep the log open.
         let (disk, store) = (self.core.disk.clone(), self.core.machine.store().clone());
         let scripts = self.scripts.clone();
+        let costs = self.core.machine.costs().clone();
         let (audience, access) = (self.audience.clone(), self.access.clone());
         let expiry_floor = self.core.machine.expiry_floor();
         let bytes = script_bytes_max(self.core.settings.limits.group_bytes_max);
@@ -66,6 +67,7 @@ impl ScriptRunner {
                 allowance,
                 entry_bytes: ENTRY_BYTES_MAX,
                 control: &control,
+                costs: &costs,
             };
             let base = RehearsalBase {
                 store: &store,

@@ -69,7 +69,7 @@ impl Proposer {
     /// the whole log. Unless `permit` has or can get the predecessors for that, it first waits until the
     /// log is applied, and takes nothing if `term` ends meanwhile.
     pub(super) async fn take_jobs(&self, term: u64, permit: &mut AppendPermit) -> (Vec<Job>, bool) {
-        let mut jobs = self.take(self.heavy_allowance());
+        let mut jobs = self.take_for_entry();
         // They have arrived after the permit was chosen.
         if permit.share < FlightShare::Usual && permit.share < FlightShare::of_entry(jobs.iter()) {
             self.push_back_to_front(jobs);
@@ -91,7 +91,7 @@ impl Proposer {
                 _ = leadership.wait_for(|now| *now != Leadership::Mine { term }) => return (Vec::new(), false),
                 _ = progress.wait_for(|progress| progress.index >= last) => {}
             }
-            jobs = self.take(self.heavy_allowance());
+            jobs = self.take_for_entry();
         }
         // A reset acts at the start of its entry, so it must not be among batches that may be deferred.
         if let Some(reset) = jobs.iter().position(|job| resets_time(&job.group)) {

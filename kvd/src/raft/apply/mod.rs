@@ -16,6 +16,7 @@
 //! their `progress`. Every write to the engine carries its `position` in the log.
 
 pub(crate) mod checkpoints;
+pub(crate) mod costs;
 pub(crate) mod entries;
 pub(crate) mod fetch;
 mod jobs;

@@ -10,6 +10,7 @@ use kvd_core::work::RunningCommand;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
+use super::costs::BatchCosts;
 use super::entries::digests::Digests;
 use super::entries::executor::Executor;
 use super::position::Position;
@@ -68,6 +69,7 @@ pub(super) struct WorkerState {
     /// For the entries without scripts.
     pub(super) command_timing: ApplyTiming,
     pub(super) running: Arc<RunningCommand>,
+    pub(super) costs: Arc<BatchCosts>,
     pub(super) routing: Arc<Routing>,
 }
 

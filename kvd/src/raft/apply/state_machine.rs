@@ -21,6 +21,7 @@ use tokio::time::Instant;
 use super::checkpoints::flusher::Flusher;
 pub use super::checkpoints::recovery::recover;
 pub(crate) use super::checkpoints::schedule::BacklogLimit;
+use super::costs::BatchCosts;
 use super::entries::deferral;
 use super::entries::digests::Digests;
 use super::entries::executor::Executor;
@@ -120,6 +121,7 @@ impl StateMachine {
             script_timing: Default::default(),
             command_timing: Default::default(),
             running: executor.running.clone(),
+            costs: executor.costs.clone(),
             routing: executor.routing().clone(),
         });
         let (from, files, state) = (store.clone(), dir.clone(), shared.clone());
@@ -301,6 +303,10 @@ impl StateMachine {
     pub(crate) fn is_in_long_apply(&self, limit: Duration, hangs: bool) -> bool {
         let shared = &self.inner.shared;
         shared.script_timing.is_long(limit) || !hangs && shared.command_timing.is_long(limit)
+    }
+
+    pub(crate) fn costs(&self) -> &Arc<BatchCosts> {
+        &self.inner.shared.costs
     }
 
     /// The command that is being applied, and the time that its entries have taken so far.

@@ -15,6 +15,7 @@ use kvd_core::resp::Reply;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
+use crate::admission::{Cancellation, Ticket, WorkClass};
 use crate::env::Stream;
 use crate::push::{Inbox, PushBacklog};
 use crate::server::cut_off::Reliance;
@@ -39,6 +40,7 @@ pub(crate) struct ClientEntry {
     blocked: Mutex<Option<oneshot::Sender<Unblocked>>>,
     /// CLIENT KILL.
     killed: AtomicBool,
+    pub(crate) cancellation: Arc<Cancellation>,
     /// Pending push messages.
     pub(crate) inbox: Arc<Inbox>,
     /// Wakes the connection for a kill, a push message or a server stop.
@@ -132,6 +134,7 @@ impl ClientEntry {
             buffers: Buffers::default(),
             blocked: Mutex::default(),
             killed: AtomicBool::new(false),
+            cancellation: Arc::new(Cancellation::waking(waker.clone())),
             login: SharedLogin::default(),
             reliance: Reliance::default(),
             inbox: Inbox::among(pushes, waker.clone()),
@@ -157,9 +160,15 @@ impl ClientEntry {
         (info.last, info.command_bytes) = (Instant::now(), 0);
     }
 
-    /// Closes the connection at its next wait.
+    /// A ticket for a batch that has just arrived.
+    pub(crate) fn ticket(&self, class: WorkClass, bytes: usize) -> Ticket {
+        Ticket::new(class, bytes, Some(self.cancellation.clone()))
+    }
+
+    /// Closes the connection at its next wait, and cancels its work that is not in the log.
     pub(crate) fn kill(&self) {
         self.killed.store(true, SeqCst);
+        self.cancellation.cancel();
         self.waker.wake();
     }
 

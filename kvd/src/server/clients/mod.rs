@@ -7,20 +7,25 @@ use std::collections::BTreeMap;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::SeqCst;
 use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::Duration;
 
 use kvd_core::lock::Locked as _;
 use tokio::sync::SetOnce;
+use tokio::time::Instant;
 
 pub(super) use self::entry::{ClientEntry, TrackingInfo, unblocked_error};
 use self::pause::Pause;
 use super::connection::LastClient;
 use crate::env::{self, Stream};
 
+/// When the server stops, pipelines go on for this long. The rest of the drain is for their replies.
+const STOP_WORK_TIME: Duration = Duration::from_secs(4);
+
 #[derive(Default)]
 pub(crate) struct Clients {
     entries: Mutex<BTreeMap<u64, Arc<ClientEntry>>>,
     last_id: AtomicU64,
-    stop: SetOnce<()>,
+    stop: SetOnce<Instant>,
     pub(super) pause: Pause,
     pub(super) last_active: LastClient,
     /// The sockets of clients that sent SHUTDOWN.
@@ -44,7 +49,7 @@ impl Clients {
 
     /// Closes each connection after its pending replies.
     pub(super) fn stop(&self) {
-        if self.stop.set(()).is_ok() {
+        if self.stop.set(Instant::now()).is_ok() {
             self.all().values().for_each(|entry| entry.waker.wake());
         }
     }
@@ -52,6 +57,13 @@ impl Clients {
     /// Cheap enough to check for every request.
     pub(super) fn is_stopping(&self) -> bool {
         self.stop.initialized()
+    }
+
+    /// Whether the node may stop before a new proposal is applied.
+    pub(super) fn is_too_late_to_write(&self) -> bool {
+        self.stop
+            .get()
+            .is_some_and(|since| since.elapsed() >= STOP_WORK_TIME)
     }
 
     pub(super) async fn stopped(&self) {

@@ -13,9 +13,9 @@ use kvd_core::resp::{Reply, glob, refusal};
 
 use self::tls::TlsChanges;
 use super::host::Host;
-use super::replies::ReplyStore;
 use super::settings::LiveSettings;
 use crate::access::Access;
+use crate::admission::Admission;
 use crate::config::{InertParameters, LogLevel, Setting, Values};
 use crate::env::{DescriptorBudget, Env};
 use crate::metrics::Metrics;
@@ -40,7 +40,7 @@ pub(crate) struct Configurator {
     settings: Arc<LiveSettings>,
     scripts: Arc<Scripts>,
     access: Arc<Access>,
-    replies: Arc<ReplyStore>,
+    admission: Arc<Admission>,
     set_log_level: fn(LogLevel),
     pub(super) tls: OnceLock<Arc<Tls>>,
     tls_changes: TlsChanges,
@@ -53,7 +53,7 @@ impl Configurator {
         settings: Arc<LiveSettings>,
         scripts: Arc<Scripts>,
         access: Arc<Access>,
-        replies: Arc<ReplyStore>,
+        admission: Arc<Admission>,
         set_log_level: fn(LogLevel),
         env: &Env,
     ) -> Self {
@@ -62,7 +62,7 @@ impl Configurator {
             settings,
             scripts,
             access,
-            replies,
+            admission,
             set_log_level,
             tls: OnceLock::new(),
             tls_changes: TlsChanges::new(env.workers.clone()),
@@ -79,7 +79,7 @@ impl Configurator {
         audience.topics.tell_events(settings.notify_keyspace_events);
         audience.topics.set_output_limit(settings.subscriber_limit);
         let backlog = &audience.topics.backlog;
-        backlog.set_limit(self.replies.budget_bytes(), &settings.subscriber_limit);
+        backlog.set_limit(&settings.subscriber_limit);
         let tracking = &audience.tracking;
         tracking.limit_keys(settings.tracking_table_max_keys);
         self.access.log.set_limit(settings.acllog_max_len);
@@ -210,7 +210,7 @@ impl Configurator {
         if values.log_level != self.settings.get().log_level {
             (self.set_log_level)(values.log_level);
         }
-        self.replies.set_budget(self.host.reconfigure(&values));
+        self.admission.set_budget(self.host.reconfigure(&values));
         self.pass_on(&values);
         self.settings.replace(values);
         for remark in remarks {

@@ -5,15 +5,12 @@ use std::collections::VecDeque;
 use kvd_core::command::{Action, Batching, Flags};
 use kvd_core::resp::Reply;
 
+use crate::admission::limits::BATCH_BYTES_MAX;
 use crate::server::request::Request;
 use crate::server::session::{Watched, watched_bytes};
 
 /// The most steps in a batch, which bounds the memory that a pipeline holds.
 const STEPS_MAX: usize = 1024;
-
-/// A batch is full when another step like its last would take it beyond this size. It is in memory
-/// twice while it is proposed.
-pub(super) const BYTES_MAX: usize = 1 << 20;
 
 /// A batch of this size may have filled the receive window of a new connection.
 const BULK_BYTES: usize = 32 << 10;
@@ -166,7 +163,7 @@ impl Batch {
             // The next request must find the documents of a dropped index gone.
             || step.commands().any(Request::changes_index)
             || self.steps.len() + 1 >= STEPS_MAX
-            || self.bytes + bytes > BYTES_MAX;
+            || self.bytes + bytes > BATCH_BYTES_MAX;
         self.steps.push_back(step);
     }
 
@@ -177,7 +174,12 @@ impl Batch {
 
     /// Whether its client may be sending faster than the kernel's buffer allows.
     pub(super) fn is_bulk(&self) -> bool {
-        (BULK_BYTES..=BYTES_MAX).contains(&self.bytes)
+        (BULK_BYTES..=BATCH_BYTES_MAX).contains(&self.bytes)
+    }
+
+    /// The size of the steps that it has had since it was last empty.
+    pub(super) fn bytes(&self) -> usize {
+        self.bytes
     }
 
     pub(super) fn len(&self) -> usize {

@@ -69,8 +69,10 @@ async fn read_as(
         grant: session.login().grant(),
         ..request.clone()
     };
+    let requests = vec![read];
+    let claim = reader.claim(session, &requests);
     match reader
-        .read_together(session, vec![read], Watched::new(), &reader.pool.claim())
+        .read_together(session, requests, Watched::new(), &claim)
         .await
         .1
     {

@@ -19,6 +19,7 @@ mod input;
 mod output;
 mod pause;
 mod plan;
+mod request_memory;
 mod slots;
 mod socket;
 
@@ -32,6 +33,7 @@ use kvd_core::command::session::effect::ReplyMode;
 use kvd_core::resp::{self, Reply, RequestParser};
 use tokio::runtime::Handle;
 use tokio::sync::broadcast;
+use tokio::time::Instant;
 
 use self::affinity::Affinity;
 pub(super) use self::affinity::LastClient;
@@ -49,6 +51,7 @@ use super::lobby::EarlyInput;
 use super::request::Request;
 use super::session::Session;
 use super::shared::Shared;
+use crate::admission::limits::OWN_REQUEST_BYTES;
 use crate::env::{self, BoxFuture, Stream};
 
 /// When the server stops, requests that are already on their way get this long to arrive.
@@ -88,7 +91,12 @@ enum Event {
 impl Connection {
     pub(super) fn new(shared: Arc<Shared>, stream: Stream, entry: Arc<ClientEntry>) -> Self {
         let metrics = &shared.stats.metrics;
-        let socket = Socket::new(stream, entry.clone(), metrics.clone());
+        let socket = Socket::new(
+            stream,
+            entry.clone(),
+            metrics.clone(),
+            shared.admission.clone(),
+        );
         Connection {
             session: shared.new_session(entry),
             parser: RequestParser::new(resp::Limits::default()),
@@ -149,6 +157,7 @@ impl Connection {
                 self.session.close();
             }
             if self.session.is_closing() || self.output.socket().has_overflowed() {
+                self.output.socket().memory.release();
                 return Box::pin(self.output.close(self.session.protocol()))
                     .await
                     .map(|()| None);
@@ -215,11 +224,22 @@ impl Connection {
 
     /// Reads input that has already arrived, for the open batch. Returns whether there was any.
     fn extend_batch(&mut self, needed: usize) -> bool {
+        let wanted = self.held_bytes() + needed;
         !self.planner.batch().is_empty()
             && !self.affinity.must_leave()
             && !self.session.entry.is_killed()
             && !self.shared.clients.is_stopping()
+            && self.output.socket().memory.try_reserve(wanted)
             && self.output.socket().try_fill(needed)
+    }
+
+    /// The size of the requests that are read and not executed.
+    fn held_bytes(&mut self) -> usize {
+        let (_, queued) = self
+            .session
+            .transaction()
+            .map_or((0, 0), |open| open.size());
+        queued + self.planner.batch().bytes() + self.output.socket().input.len()
     }
 
     fn execute_batch(&mut self) -> impl Future<Output = Result<(), Disconnected>> {
@@ -294,9 +314,22 @@ impl Connection {
                 tokio::task::yield_now().await;
                 break;
             }
+            let held = self.held_bytes();
+            let socket = self.output.socket();
+            if held + needed <= OWN_REQUEST_BYTES {
+                socket.memory.reset();
+            } else if socket.memory.must_reserve(held, needed) {
+                Box::pin(socket.reserve(held + needed)).await?;
+            }
+            let sender_time = socket.memory.sender_time_left();
             let idle = self.session.settings().timeout;
             let may_idle = self.session.is_monitor() || self.session.subscriptions.any();
-            let event = if idle.is_zero() || may_idle {
+            let event = if let Some(time) = sender_time {
+                match Box::pin(self.next_event_within(time, needed)).await {
+                    Some(event) => event,
+                    None => continue,
+                }
+            } else if idle.is_zero() || may_idle {
                 self.next_event(needed).await
             } else {
                 let event = tokio::time::timeout(idle, self.next_event(needed));
@@ -332,6 +365,25 @@ impl Connection {
             self.output.socket().flush().await?;
         }
         Ok(())
+    }
+
+    /// Waits while the connection has a grant of memory, and counts that time against it.
+    async fn next_event_within(
+        &mut self,
+        time: Duration,
+        needed: usize,
+    ) -> Option<Result<Event, Disconnected>> {
+        if let Some(event) = self.next_event(needed).now_or_never() {
+            return Some(event);
+        }
+        let began = Instant::now();
+        let event = tokio::time::timeout(time, self.next_event(needed)).await;
+        let held = self.held_bytes();
+        self.output
+            .socket()
+            .memory
+            .count_sender_time(began.elapsed(), held);
+        event.ok()
     }
 
     async fn next_event(&mut self, needed: usize) -> Result<Event, Disconnected> {

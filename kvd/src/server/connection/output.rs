@@ -4,12 +4,15 @@ use std::sync::Arc;
 
 use kvd_core::command::session::effect::ReplyMode;
 use kvd_core::resp::{self, Protocol, Reply};
+use kvd_core::search::cursor::framed_row;
 
 use super::socket::{Disconnected, Socket};
+use crate::admission::limits::OWN_REPLY_BYTES;
 use crate::metrics::Metrics;
 use crate::node::SpooledPiece;
+use crate::server::cursors::{CursorPage, Cursors};
 use crate::server::reads::{Claim, Reader};
-use crate::server::replies::{HeldReply, OWN_BYTES, Piece};
+use crate::server::replies::{HeldReply, Piece};
 use crate::server::session::{Delivery, Session};
 
 /// Encodes replies in the order of its calls.
@@ -90,7 +93,7 @@ impl ReplyWriter {
         replies: Vec<Reply>,
         claim: Option<Claim>,
     ) -> Result<(), Disconnected> {
-        if replies.iter().map(Reply::bytes).sum::<usize>() <= OWN_BYTES {
+        if replies.iter().map(Reply::bytes).sum::<usize>() <= OWN_REPLY_BYTES {
             for reply in replies {
                 self.put(&reply, session.protocol());
             }
@@ -118,7 +121,7 @@ impl ReplyWriter {
         held: HeldReply,
     ) -> Result<(), Disconnected> {
         match held {
-            HeldReply::Built(reply, _lease) => {
+            HeldReply::Built(reply, _grant) => {
                 self.put(&reply, session.protocol());
                 drop(reply);
                 self.socket.flush_if_large().await?;
@@ -126,10 +129,10 @@ impl ReplyWriter {
             HeldReply::Encoded(_) if !self.is_on() => self.end_skip(),
             HeldReply::Encoded(pieces) => {
                 for piece in pieces {
-                    let _lease = match piece {
-                        Piece::Memory(bytes, lease) => {
+                    let _grant = match piece {
+                        Piece::Memory(bytes, grant) => {
                             self.socket.out.append(bytes);
-                            lease
+                            grant
                         }
                         Piece::Spooled(spooled) => {
                             Box::pin(self.put_spooled(session, spooled)).await?;
@@ -161,6 +164,37 @@ impl ReplyWriter {
         Ok(())
     }
 
+    /// Sends a cursor's page piece by piece. A failure can only close the connection and the cursor.
+    pub(super) async fn send_page(
+        &mut self,
+        session: &Session,
+        cursors: &Cursors,
+        mut page: CursorPage,
+    ) -> Result<(), Disconnected> {
+        if self.is_on() {
+            let protocol = session.protocol();
+            let [head, end] = page.frame(protocol);
+            self.socket.out.append(head);
+            loop {
+                let rows = page.next_rows().await.map_err(|error| {
+    tracing::error!(%error, client = %session.entry.addr, "failed to read a cursor's rows");
+    Disconnected
+})?;
+                if rows.is_empty() {
+                    break;
+                }
+                for row in rows {
+                    resp::write(&framed_row(row, protocol), protocol, &mut self.socket.out);
+                }
+                self.socket.flush_if_large().await?;
+            }
+            self.socket.out.append(end);
+        }
+        self.end_skip();
+        cursors.end_page(page);
+        Ok(())
+    }
+
     /// Writes the pending push messages. Fails if the inbox has overflowed.
     pub(super) async fn deliver(&mut self, session: &mut Session) -> Result<(), Disconnected> {
         if !session.entry.inbox.any() {
@@ -177,6 +211,7 @@ impl ReplyWriter {
     ) -> Result<(), Disconnected> {
         while let Some(pushes) = session
             .next_pushes(&mut delivery)
+            .await
             .map_err(|_| Disconnected)?
         {
             for push in pushes {

@@ -51,7 +51,7 @@ pub(super) async fn watch(
     }
     let mut attempts = ReadAttempts::new(ReadLevel::Linearizable);
     loop {
-        let reading = match views.checked(session, &mut attempts, &[], false).await {
+        let reading = match views.checked(session, &mut attempts, &[], None).await {
             Ok((reading, _)) => reading,
             Err(error) => return error.into_reply(),
         };

@@ -182,7 +182,8 @@ impl<'a> Info<'a> {
 
     fn memory(&mut self) {
         let replies = self.shared.reader.replies();
-        let budget = replies.budget_bytes() as u64;
+        let admission = &self.shared.admission;
+        let budget = admission.budget_bytes() as u64;
         let reports_budget = self.shared.settings.get().report_maxmemory;
         for (name, bytes) in [
             ("used_memory", self.usage.resident_bytes),
@@ -200,12 +201,12 @@ impl<'a> Info<'a> {
         if let Some(count) = self.cached_scripts {
             self.field("number_of_cached_scripts", count);
         }
-        self.field("reply_memory_bytes", replies.leased_bytes());
+        self.field("request_memory_bytes", admission.requests.used_bytes());
+        self.field("reply_memory_bytes", admission.replies.used());
         self.field("reply_spool_bytes", replies.spooled_bytes());
-        let pool = &self.shared.reader.pool;
-        self.field("read_memory_bytes", pool.reserved_bytes());
-        self.field("oversized_reads", u8::from(pool.has_oversized()));
-        self.field("read_memory_waits", pool.waits());
+        self.field("read_memory_bytes", admission.reads.used_bytes());
+        self.field("oversized_reads", admission.reads.overdrafts());
+        self.field("read_memory_waits", self.shared.reader.memory_waits());
         let pushes = &self.shared.host.audience().topics.backlog;
         self.field("push_memory_bytes", pushes.bytes());
         self.field("maxmemory_policy", "noeviction");
@@ -261,6 +262,15 @@ impl<'a> Info<'a> {
             self.field(&format!("acl_access_denied_{field}"), denied);
         }
         self.field("log_lines_dropped", LOG_LINES_DROPPED.load(Relaxed));
+        for (name, queue) in self.shared.admission.queues() {
+            let items = format!(
+                "waiting={},delay_seconds={:.3},refused={}",
+                queue.waiting,
+                queue.delay_ms as f64 / 1000.0,
+                queue.refused
+            );
+            self.field(&format!("queuestat_{name}"), items);
+        }
     }
 
     fn cpu(&mut self) {

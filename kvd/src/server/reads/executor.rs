@@ -13,8 +13,8 @@ use kvd_core::resp::{Protocol, Reply};
 use kvd_core::{allowance, command, storage};
 use tokio::time::Instant;
 
+use super::claim::Reservation;
 use super::failed;
-use super::pool::Reservation;
 use crate::access::{Access, Caller};
 use crate::node::Reading;
 use crate::push::ScriptReads;

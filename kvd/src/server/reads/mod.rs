@@ -1,13 +1,15 @@
-//! Clients' reads: `views` checks each view, `permits` limits the workers, `pool` their memory, and
+//! Clients' reads: `views` checks each view, `worker` asks for a thread, `claim` for memory, and
 //! `executor` runs the commands. The [`Reader`] repeats these steps until the replies stand.
 
+mod claim;
 mod executor;
 pub(super) mod local;
-mod permits;
-mod pool;
 mod views;
+mod worker;
 
 use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use derive_new::new;
@@ -15,14 +17,13 @@ use kvd_core::command::Flags;
 use kvd_core::command::replicated::eval::{ScriptOperation, caching_command};
 use kvd_core::level::CACHING_LEVEL;
 use kvd_core::resp::{Protocol, Reply};
-use tokio::time::{Instant, sleep};
+use tokio::time::sleep;
 
+pub(super) use self::claim::Claim;
 pub(super) use self::executor::ReadExecutor;
 use self::executor::{Obstacle, ReadOptions};
-use self::permits::Permit;
-pub(super) use self::pool::Claim;
-use self::pool::ReadPool;
 pub(super) use self::views::{ReadAttempts, Views, failed};
+use self::worker::{WorkerGrant, class_of, spend_slice};
 use super::cursors::Cursors;
 use super::host::{Condition, Host};
 use super::logins::Logins;
@@ -31,6 +32,7 @@ use super::replies::{Collector, HeldReply, ReplyStore};
 use super::request::Request;
 use super::session::{Session, Watched};
 use super::writes::{Division, Writer, encode, one_step};
+use crate::admission::{Admission, Ticket, WorkClass};
 use crate::env::{self, Env};
 use crate::metrics::Metrics;
 use crate::node::ReadLevel;
@@ -59,8 +61,9 @@ pub(crate) struct Reader {
     logins: Arc<Logins>,
     writer: Arc<Writer>,
     pub(super) views: Views,
-    #[new(value = "ReadPool::new(executor.replies.clone()).into()")]
-    pub(super) pool: Arc<ReadPool>,
+    admission: Arc<Admission>,
+    #[new(default)]
+    memory_waits: AtomicU64,
     executor: Arc<ReadExecutor>,
 }
 
@@ -73,6 +76,18 @@ impl Reader {
         &self.executor.cursors
     }
 
+    /// How often a read has had to wait for memory.
+    pub(super) fn memory_waits(&self) -> u64 {
+        self.memory_waits.load(Relaxed)
+    }
+
+    pub(super) fn claim(&self, session: &Session, requests: &[Request]) -> Claim {
+        Claim::new(
+            self.admission.clone(),
+            session.entry.ticket(class_of(requests), 0),
+        )
+    }
+
     /// Finds a place for large replies that were built elsewhere: shared memory, or else the spool.
     pub(super) async fn hold(
         &self,
@@ -81,15 +96,22 @@ impl Reader {
         are_applied: bool,
     ) -> Vec<HeldReply> {
         let store = self.replies().clone();
-        if replies.iter().map(Reply::bytes).sum::<usize>() <= store.room() {
+        let bytes = replies.iter().map(Reply::bytes).sum();
+        if bytes <= store.room() {
             return replies
                 .into_iter()
-                .map(|reply| store.leasing(reply))
+                .map(|reply| store.in_memory(reply))
                 .collect();
         }
-        let spool = store.spool.as_ref().filter(|_| are_applied);
-        let _paced = spool.map(|spool| spool.hold_heavy_writes());
-        let permit = self.views.worker_reads.permit().await;
+        let _overdraft = are_applied.then(|| self.admission.reply_overdraft.charge(bytes));
+        // The replies exist already, so they are spooled even after a refusal.
+        let ticket = Ticket::new(WorkClass::Short, bytes, None);
+        let permit = self
+            .admission
+            .workers
+            .of(ticket.class)
+            .take(&ticket, 1)
+            .await;
         let held = env::blocking(&*self.env.workers, move || {
             let (_permit, mut collector) = (permit, Collector::new(&store, None, protocol, true));
             replies
@@ -128,12 +150,13 @@ impl Reader {
         requests: Vec<Request>,
         needs_worker: bool,
     ) -> (Vec<Request>, Result<Vec<HeldReply>, BatchError>) {
+        let claim = self.claim(session, &requests);
         self.read(
             session,
             requests,
             Watched::new(),
             Mode::Pipeline { needs_worker },
-            &self.pool.claim(),
+            &claim,
         )
         .await
     }
@@ -168,12 +191,17 @@ impl Reader {
         let mut has_cached = false;
         let mut attempts = ReadAttempts::new(level);
         let has_query = requests.iter().any(|request| request.spec.is_query());
-        let arrived = Instant::now();
+        let ticket = claim.ticket();
         loop {
             let inline = cheap && self.host.reads_are_fast();
             let (reading, permit) = match self
                 .views
-                .checked(session, &mut attempts, &requests, !inline)
+                .checked(
+                    session,
+                    &mut attempts,
+                    &requests,
+                    (!inline).then_some(ticket),
+                )
                 .await
             {
                 Ok(checked) => checked,
@@ -206,19 +234,21 @@ impl Reader {
                 user: session.login().restricted().filter(|_| has_query).cloned(),
                 user_name: session.login().name.clone(),
                 approximates: session.settings().approximate_hnsw,
-                arrived,
+                arrived: ticket.arrived,
             };
-            let outcome = if let Some(Permit { running, slice }) = permit {
+            let outcome = if let Some(WorkerGrant { running, slice }) = permit {
                 let executor = self.executor.clone();
                 let ran = env::blocking(&*self.env.workers, move || {
                     let outcome = executor.run(&reading, &requests, &watched, &how);
                     drop((reading, running));
                     (requests, watched, outcome)
                 });
+                let ran = match slice {
+                    Some(slice) => Box::pin(spend_slice(slice, ticket, ran)).await,
+                    None => ran.await,
+                };
                 let outcome;
-                (requests, watched, outcome) = Box::pin(slice.spend_on(ran))
-                    .await
-                    .expect("a command's panic is contained");
+                (requests, watched, outcome) = ran.expect("a command's panic is contained");
                 outcome
             } else {
                 let outcome = self.executor.run(&reading, &requests, &watched, &how);
@@ -233,8 +263,9 @@ impl Reader {
                 }
                 Ok(seen) if seen.obstacle == Some(Obstacle::NeedsWorker) => cheap = false,
                 Ok(seen) if seen.obstacle == Some(Obstacle::NeedsMemory) => {
-                    match Box::pin(claim.wait(arrived)).await {
-                        Ok(()) => (cheap, attempts.holds_memory) = (false, true),
+                    self.memory_waits.fetch_add(1, Relaxed);
+                    match Box::pin(claim.wait()).await {
+                        Ok(()) => cheap = false,
                         Err(error) if together => return (requests, Err(error.into())),
                         Err(error) => return (requests, Ok(vec![error.into()])),
                     }

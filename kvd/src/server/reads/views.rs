@@ -5,15 +5,15 @@ use std::sync::Arc;
 
 use derive_new::new;
 use futures_util::FutureExt as _;
-use kvd_core::command::Flags;
 use kvd_core::resp::Reply;
 use kvd_core::{keyspace, storage};
 
-use super::permits::{Permit, TimeSlice, WorkerReads};
+use super::worker::WorkerGrant;
+use crate::admission::{Admission, Refused, Ticket, WorkClass};
 use crate::env::{self, Workers};
 use crate::node::{ReadLevel, Reading};
+use crate::outcome;
 use crate::routing::Routing;
-use crate::scripting::Scripts;
 use crate::server::host::{Condition, Host};
 use crate::server::proposed::BatchError;
 use crate::server::request::Request;
@@ -33,9 +33,6 @@ pub(crate) struct ReadAttempts {
     needs_tick: bool,
     #[new(value = "true")]
     is_first: bool,
-    /// It has waited for memory of the pool.
-    #[new(default)]
-    pub(super) holds_memory: bool,
 }
 
 impl ReadAttempts {
@@ -53,14 +50,12 @@ impl ReadAttempts {
 pub(crate) struct Views {
     host: Arc<dyn Host>,
     routing: Arc<Routing>,
-    scripts: Arc<Scripts>,
-    #[new(default)]
-    pub(super) worker_reads: WorkerReads,
+    admission: Arc<Admission>,
 }
 
 impl Views {
     /// The view for the next attempt, in which this shard serves all `requests`. With
-    /// `needs_permit`, it comes with the right to execute them on a worker.
+    /// a `ticket`, it comes with the right to execute them on a worker.
     ///
     /// The login is then at least as new as the view, so the caller can check the requests again.
     pub(crate) async fn checked(
@@ -68,8 +63,8 @@ impl Views {
         session: &mut Session,
         attempts: &mut ReadAttempts,
         requests: &[Request],
-        needs_permit: bool,
-    ) -> Result<(Reading, Option<Permit>), BatchError> {
+        ticket: Option<&Ticket>,
+    ) -> Result<(Reading, Option<WorkerGrant>), BatchError> {
         let level = attempts.level;
         let after = session.last_write();
         if std::mem::take(&mut attempts.needs_tick) {
@@ -85,9 +80,14 @@ impl Views {
         if level == ReadLevel::Linearizable {
             session.record_barrier(reading.now_ms());
         }
-        let (reading, permit) = if needs_permit {
-            let permit = self.permit_for(requests, attempts.holds_memory).map(Some);
-            Box::pin(self.admit_read(reading, (level, after), permit)).await?
+        let (reading, permit) = if let Some(ticket) = ticket {
+            let permit = WorkerGrant::take(&self.admission, ticket, requests);
+            let (reading, permit) =
+                Box::pin(self.admit_read(reading, (level, after), permit)).await?;
+            (
+                reading,
+                Some(permit.map_err(|Refused| outcome::overloaded())?),
+            )
         } else {
             (reading, None)
         };
@@ -130,7 +130,8 @@ impl Views {
     }
 
     /// Waits for `permit`, and returns it with a view that is at least as fresh as `reading`, which
-    /// was taken with `level` and `after`.
+    /// was taken with `level` and `after`. A view keeps memtables and engine pages alive, so none is
+    /// held during the wait.
     async fn admit_read<P>(
         &self,
         reading: Reading,
@@ -155,24 +156,12 @@ impl Views {
         workers: &dyn Workers,
         read: impl FnOnce() -> T + Send + 'static,
     ) -> Option<T> {
-        let permit = self.worker_reads.permit().now_or_never()?;
+        let permit = self.admission.workers.of(WorkClass::Short).try_take(1)?;
         env::blocking(workers, move || {
             let _permit = permit;
             read()
         })
         .await
-    }
-
-    /// Waits for the right to execute these reads on a worker.
-    async fn permit_for(&self, requests: &[Request], holds_memory: bool) -> Permit {
-        let runs_script = |request: &Request| {
-            request.spec.has(Flags::INTERPRETED) && !request.spec.has(Flags::ALLOW_BUSY)
-        };
-        if requests.iter().any(runs_script) {
-            let (running, slice) = (self.scripts.reader().await, TimeSlice::default());
-            return Permit { running, slice };
-        }
-        self.worker_reads.permit_for(requests, holds_memory).await
     }
 }
 

@@ -8,14 +8,13 @@ use kvd_core::keyspace::View;
 use kvd_core::resp::{OutputBuffer, Protocol, Reply, refusal};
 use kvd_core::{allowance, command, storage};
 
-use super::{
-    BATCH_BYTES_MAX, BUDGET_DIVISOR, HeldReply, Lease, OWN_BYTES, Piece, Pieces, ReplyStore,
-    WITHOUT_SPOOL_DIVISOR,
-};
+use super::{BATCH_BYTES_MAX, HeldReply, Piece, Pieces, ReplyStore};
+use crate::admission::Grant;
+use crate::admission::limits::OWN_REPLY_BYTES;
 use crate::node::Reading;
 
 /// The most that shares the first and the last piece of a value with it.
-const AROUND_VALUE_BYTES: usize = 2 * OWN_BYTES;
+const AROUND_VALUE_BYTES: usize = 2 * OWN_REPLY_BYTES;
 
 /// Collects the replies of reads on one view. Its methods return `None` for a reply that needs the
 /// spool, on a thread that must not block.
@@ -32,7 +31,7 @@ pub(in crate::server) struct Collector<'a> {
     #[new(default)]
     bytes: usize,
     /// What is left of the connection's own memory.
-    #[new(value = "OWN_BYTES")]
+    #[new(value = "OWN_REPLY_BYTES")]
     own_bytes: usize,
     /// The reply that is being written.
     #[new(default)]
@@ -40,7 +39,7 @@ pub(in crate::server) struct Collector<'a> {
     /// The size of its largest value. A read holds a value whole, so a refusal would save no memory.
     #[new(default)]
     value_bytes: usize,
-    /// What it has leased beyond every limit, for the sake of that value.
+    /// What it holds beyond every limit, for the sake of that value.
     #[new(default)]
     excess_bytes: usize,
 }
@@ -48,7 +47,7 @@ pub(in crate::server) struct Collector<'a> {
 impl<'a> Collector<'a> {
     /// Whether to send the replies before the next read, so that a pipeline needs no spool.
     pub(in crate::server) fn is_full(&self) -> bool {
-        self.bytes >= OWN_BYTES / 2 && self.bytes >= self.store.room().min(BATCH_BYTES_MAX)
+        self.bytes >= OWN_REPLY_BYTES / 2 && self.bytes >= self.store.room().min(BATCH_BYTES_MAX)
     }
 
     /// Executes a streamed read.
@@ -65,9 +64,9 @@ impl<'a> Collector<'a> {
     /// Takes a reply that was built in memory, and has the shape of the protocol.
     pub(in crate::server) fn keep(&mut self, reply: Reply) -> Option<HeldReply> {
         let bytes = reply.bytes();
-        if let Some(lease) = self.reserve(bytes) {
+        if let Some(grant) = self.reserve(bytes) {
             self.bytes += bytes;
-            return Some(HeldReply::Built(reply, lease));
+            return Some(HeldReply::Built(reply, grant));
         }
         let is_written =
             !reply.is_error() && command::stream_reply(&reply, self.protocol, self).is_ok();
@@ -76,7 +75,7 @@ impl<'a> Collector<'a> {
         }
         // It is in memory anyway, so an error would save little.
         self.bytes += bytes;
-        self.finish(Err(self.store.leasing(reply)))
+        self.finish(Err(self.store.in_memory(reply)))
     }
 
     /// Ends the reply that is being written. An error replaces it.
@@ -92,13 +91,13 @@ impl<'a> Collector<'a> {
         }
     }
 
-    /// Finds memory for `bytes`: the connection's own, or a lease.
-    fn reserve(&mut self, bytes: usize) -> Option<Option<Lease>> {
+    /// Finds memory for `bytes`: the connection's own, or a grant.
+    fn reserve(&mut self, bytes: usize) -> Option<Option<Grant>> {
         if let Some(left) = self.own_bytes.checked_sub(bytes) {
             self.own_bytes = left;
             return Some(None);
         }
-        self.store.lease_within(bytes, BUDGET_DIVISOR).map(Some)
+        self.store.admission.replies.try_take(bytes).map(Some)
     }
 
     fn spool(&mut self, piece: OutputBuffer) -> Result<Piece, Reply> {
@@ -116,12 +115,12 @@ impl<'a> Collector<'a> {
             Ok(spooled) => return Ok(Piece::Spooled(spooled)),
             Err(error) => error,
         };
-        match self.store.lease_within(piece.len(), WITHOUT_SPOOL_DIVISOR) {
-            Some(lease) => Ok(Piece::Memory(piece, Some(lease))),
+        match self.store.admission.try_hold_unspooled(piece.len()) {
+            Some(grant) => Ok(Piece::Memory(piece, Some(grant))),
             None if self.excess_bytes + piece.len() <= self.value_bytes + AROUND_VALUE_BYTES => {
                 self.excess_bytes += piece.len();
-                let lease = self.store.lease(piece.len());
-                Ok(Piece::Memory(piece, Some(lease)))
+                let grant = self.store.admission.replies.charge(piece.len());
+                Ok(Piece::Memory(piece, Some(grant)))
             }
             None => refusal(format!(
                 "ERR the reply fits neither in memory nor on disk: {error}; read less at a time, \
@@ -135,7 +134,7 @@ impl ReplySink for Collector<'_> {
     fn append(&mut self, piece: OutputBuffer) -> Result<(), Reply> {
         self.bytes += piece.len();
         let piece = match self.reserve(piece.len()) {
-            Some(lease) => Piece::Memory(piece, lease),
+            Some(grant) => Piece::Memory(piece, grant),
             None => self.spool(piece)?,
         };
         if let Piece::Memory(kept, _) = &piece {

@@ -9,104 +9,50 @@ mod collector;
 mod tests;
 
 use std::sync::Arc;
-use std::sync::atomic::AtomicUsize;
-use std::sync::atomic::Ordering::Relaxed;
 
 use kvd_core::resp::{self, OutputBuffer, Protocol, Reply};
 use smallvec::SmallVec;
 
 pub(super) use self::collector::Collector;
+use crate::admission::{Admission, Grant};
 use crate::node::{ReplySpool, SpooledPiece};
-
-/// The replies that a connection holds without a lease.
-pub(super) const OWN_BYTES: usize = 256 << 10;
 
 /// Once the replies reach this size, they are sent before the rest of a batch executes.
 pub(super) const BATCH_BYTES_MAX: usize = 16 << 20;
 
-/// Leases take at most the memory budget divided by this.
-const BUDGET_DIVISOR: usize = 16;
-
-/// The same while the spool fails, as on a full disk, where reads must go on.
-const WITHOUT_SPOOL_DIVISOR: usize = 2;
-
 /// The memory and the spool that all connections share.
 pub(crate) struct ReplyStore {
     pub(super) spool: Option<Arc<ReplySpool>>,
-    budget_bytes: AtomicUsize,
-    leased_bytes: AtomicUsize,
-}
-
-/// Shared memory that a reply occupies.
-pub(super) struct Lease {
-    store: Arc<ReplyStore>,
-    bytes: usize,
+    admission: Arc<Admission>,
 }
 
 impl ReplyStore {
-    pub(super) fn new(spool: Option<ReplySpool>, budget_bytes: usize) -> Self {
+    pub(super) fn new(spool: Option<ReplySpool>, admission: Arc<Admission>) -> Self {
         ReplyStore {
             spool: spool.map(Arc::new),
-            budget_bytes: AtomicUsize::new(budget_bytes),
-            leased_bytes: AtomicUsize::new(0),
+            admission,
         }
-    }
-
-    pub(super) fn set_budget(&self, bytes: usize) {
-        self.budget_bytes.store(bytes, Relaxed);
-    }
-
-    /// The node's whole memory budget.
-    pub(super) fn budget_bytes(&self) -> usize {
-        self.budget_bytes.load(Relaxed)
-    }
-
-    pub(super) fn leased_bytes(&self) -> usize {
-        self.leased_bytes.load(Relaxed)
     }
 
     pub(super) fn spooled_bytes(&self) -> u64 {
         self.spool.as_ref().map_or(0, |spool| spool.bytes())
     }
 
-    /// The bytes that can be leased now.
+    /// The shared memory that is free now, in bytes.
     pub(super) fn room(&self) -> usize {
-        (self.budget_bytes.load(Relaxed) / BUDGET_DIVISOR).saturating_sub(self.leased_bytes())
-    }
-
-    /// Counts memory that is already in use, even beyond the limit.
-    pub(super) fn lease(self: &Arc<Self>, bytes: usize) -> Lease {
-        self.leased_bytes.fetch_add(bytes, Relaxed);
-        let store = self.clone();
-        Lease { store, bytes }
+        self.admission.replies.room()
     }
 
     /// Keeps a reply in memory, even beyond the limit.
-    pub(super) fn leasing(self: &Arc<Self>, reply: Reply) -> HeldReply {
-        let lease = self.lease(reply.bytes());
-        HeldReply::Built(reply, Some(lease))
-    }
-
-    fn lease_within(self: &Arc<Self>, bytes: usize, divisor: usize) -> Option<Lease> {
-        let limit = self.budget_bytes.load(Relaxed) / divisor;
-        let grown = |leased: usize| Some(leased + bytes).filter(|sum| *sum <= limit);
-        self.leased_bytes
-            .fetch_update(Relaxed, Relaxed, grown)
-            .ok()?;
-        let store = self.clone();
-        Some(Lease { store, bytes })
-    }
-}
-
-impl Drop for Lease {
-    fn drop(&mut self) {
-        self.store.leased_bytes.fetch_sub(self.bytes, Relaxed);
+    pub(super) fn in_memory(&self, reply: Reply) -> HeldReply {
+        let grant = self.admission.replies.charge(reply.bytes());
+        HeldReply::Built(reply, Some(grant))
     }
 }
 
 /// The reply of a read that is waiting to be sent.
 pub(super) enum HeldReply {
-    Built(Reply, Option<Lease>),
+    Built(Reply, Option<Grant>),
     /// Never an error.
     Encoded(Pieces),
 }
@@ -142,7 +88,7 @@ pub(super) struct Pieces {
 }
 
 pub(super) enum Piece {
-    Memory(OutputBuffer, Option<Lease>),
+    Memory(OutputBuffer, Option<Grant>),
     Spooled(SpooledPiece),
 }
 

@@ -5,15 +5,16 @@ use std::path::Path;
 use kvd_core::storage::{MemoryEngine, Store};
 
 use super::*;
+use crate::admission::limits::OWN_REPLY_BYTES;
 use crate::node::Reading;
 
 const MIB: usize = 1 << 20;
 
-/// Leases may take 1 MiB, or 8 MiB without the spool.
+/// Replies may take 1 MiB, or 8 MiB without the spool.
 fn store(dir: &Path, has_space: bool) -> Arc<ReplyStore> {
     let floor = if has_space { 0 } else { u64::MAX / 4 };
     let spool = ReplySpool::with_floor(dir, floor);
-    Arc::new(ReplyStore::new(Some(spool), 16 * MIB))
+    Arc::new(ReplyStore::new(Some(spool), Admission::new(16 * MIB)))
 }
 
 fn reading() -> Reading {
@@ -50,9 +51,12 @@ fn clients_share_the_memory_and_the_rest_is_spooled() {
     let first = keep(&store, array(900_000), true).unwrap();
     assert_eq!(store.spooled_bytes(), 0);
     let second = keep(&store, array(900_000), true).unwrap();
-    assert!(store.leased_bytes() <= MIB && store.spooled_bytes() > 400_000);
+    assert!(store.admission.replies.used() <= MIB && store.spooled_bytes() > 400_000);
     assert!(bytes_of(first) == bytes_of(second));
-    assert_eq!((store.leased_bytes(), store.spooled_bytes()), (0, 0));
+    assert_eq!(
+        (store.admission.replies.used(), store.spooled_bytes()),
+        (0, 0)
+    );
 }
 
 #[test]
@@ -61,7 +65,10 @@ fn a_thread_that_must_not_block_spools_nothing() {
     let store = store(temp.path(), true);
     assert!(keep(&store, array(MIB / 2), false).is_some());
     assert!(keep(&store, array(2 * MIB), false).is_none());
-    assert_eq!((store.leased_bytes(), store.spooled_bytes()), (0, 0));
+    assert_eq!(
+        (store.admission.replies.used(), store.spooled_bytes()),
+        (0, 0)
+    );
 }
 
 #[test]
@@ -70,9 +77,11 @@ fn a_built_reply_stays_in_memory_on_a_full_disk() {
     let store = store(temp.path(), false);
     for bytes in [2 * MIB, 9 * MIB] {
         let held = keep(&store, array(bytes), true).unwrap();
-        assert!(store.leased_bytes() > bytes - OWN_BYTES && store.spooled_bytes() == 0);
+        assert!(
+            store.admission.replies.used() > bytes - OWN_REPLY_BYTES && store.spooled_bytes() == 0
+        );
         assert!(bytes_of(held) == bytes_of(array(bytes).into()));
-        assert_eq!(store.leased_bytes(), 0);
+        assert_eq!(store.admission.replies.used(), 0);
     }
 }
 
@@ -80,8 +89,8 @@ fn a_built_reply_stays_in_memory_on_a_full_disk() {
 fn a_batch_ends_before_its_small_replies_need_the_spool() {
     let temp = tempfile::tempdir().unwrap();
     let (store, reading) = (store(temp.path(), true), reading());
-    for leased_by_others in [0, MIB] {
-        let _others = store.lease(leased_by_others);
+    for held_by_others in [0, MIB] {
+        let _others = store.admission.replies.charge(held_by_others);
         let mut collector = Collector::new(&store, Some(&reading), Protocol::Resp2, true);
         let mut held = Vec::new();
         while !collector.is_full() {

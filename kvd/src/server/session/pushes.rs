@@ -37,24 +37,39 @@ impl Session {
     }
 
     /// The next messages as the client is to see them, or `None` at the end.
-    pub(crate) fn next_pushes(
+    pub(crate) async fn next_pushes(
         &self,
         delivery: &mut Delivery,
     ) -> Result<Option<Vec<Reply>>, Overflow> {
-        let piece = self.entry.inbox.next_piece(&mut delivery.messages);
-        let pushes = piece.inspect_err(|_| {
-            tracing::warn!(client = %self.entry.addr, "closing a slow subscriber");
-        })?;
-        if pushes.is_empty() {
-            let confirmations = std::mem::take(&mut delivery.confirmations);
-            return Ok(Some(confirmations).filter(|all| !all.is_empty()));
+        loop {
+            let piece = self.entry.inbox.next_piece(&mut delivery.messages);
+            let pushes = piece.inspect_err(|_| {
+                tracing::warn!(client = %self.entry.addr, "closing a slow subscriber");
+            })?;
+            if !pushes.is_empty() {
+                return Ok(Some(
+                    pushes
+                        .into_iter()
+                        .filter_map(|push| self.shown(push))
+                        .collect(),
+                ));
+            }
+            if delivery.messages == 0 {
+                let confirmations = std::mem::take(&mut delivery.confirmations);
+                return Ok(Some(confirmations).filter(|all| !all.is_empty()));
+            }
+            self.entry.inbox.unspool().await;
         }
-        Ok(Some(
-            pushes
-                .into_iter()
-                .filter_map(|push| self.shown(push))
-                .collect(),
-        ))
+    }
+
+    /// Drops the pending push messages.
+    pub(crate) async fn discard_pushes(&self) -> Result<(), Overflow> {
+        let mut delivery = Delivery {
+            messages: self.entry.inbox.begin_delivery(),
+            ..Delivery::default()
+        };
+        while self.next_pushes(&mut delivery).await?.is_some() {}
+        Ok(())
     }
 
     /// Whether the client is limited to the commands with [`Flags::WHILE_SUBSCRIBED`].

@@ -11,6 +11,7 @@ use kvd_core::storage::{Mark, MemoryEngine, Store};
 use tokio::sync::Notify;
 
 use super::*;
+use crate::admission::Admission;
 use crate::node::{ConfigLimits, Reading, Role, Status, Written};
 use crate::push::Audience;
 use crate::raft::NodeId;
@@ -139,7 +140,7 @@ impl Host for Fake {
             access: Arc::default(),
             routing: Arc::default(),
             metrics: Arc::default(),
-            memory_budget_bytes: usize::MAX,
+            admission: Admission::new(usize::MAX),
             reply_spool: None,
         }
     }

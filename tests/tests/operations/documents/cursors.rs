@@ -86,6 +86,31 @@ fn a_cursor_that_is_gone_or_anothers_is_an_error() {
     node.client().asks(&read(id), "-Cursor");
 }
 
+/// A transaction builds its reply in memory.
+#[test]
+fn a_streamed_page_equals_that_of_a_transaction_in_both_protocols() {
+    let _shared = shared();
+    let temp = tempfile::tempdir().unwrap();
+    let node = &cluster(temp.path(), &["redb"])[0];
+    fill(&mut node.client());
+    for protocol in ["2", "3"] {
+        let read = || {
+            format!(
+                "FT.CURSOR READ i {} COUNT 400",
+                page(&mut node.client(), OPEN).1
+            )
+        };
+        let mut client = node.client();
+        client.call(&["HELLO", protocol]);
+        let streamed = client.run(&read());
+        client.asks(&format!("MULTI; {}", read()), "OK; QUEUED");
+        assert!(
+            client.run("EXEC") == Reply::Array(vec![streamed]),
+            "RESP{protocol}"
+        );
+    }
+}
+
 const CURSORS_MAX: usize = 1024;
 const OPEN_SHORT: &str = "FT.AGGREGATE i * LOAD 1 n WITHCURSOR COUNT 2";
 

@@ -157,6 +157,17 @@ impl Flusher {
 
     /// Applies backpressure: blocks at the backlog's limit, and throttles below it.
     pub(in crate::raft::apply) async fn room(&self) -> io::Result<()> {
+        let pressure = self.below_limit().await?;
+        let storing = self.store.being_stored();
+        if let Some(pause) = self.throttle.pause(pressure, storing, Instant::now()) {
+            let _stall = self.stalls.begin(self.checkpoints.tightest());
+            sleep(pause).await;
+        }
+        Ok(())
+    }
+
+    /// Waits until the backlog is below its limit, and returns its pressure, from 0 to 1.
+    pub(crate) async fn below_limit(&self) -> io::Result<f64> {
         let mut changes = self.room.subscribe();
         loop {
             if *changes.borrow_and_update() {
@@ -164,12 +175,7 @@ impl Flusher {
             }
             let pressure = self.checkpoints.pressure();
             if pressure < 1.0 {
-                let storing = self.store.being_stored();
-                if let Some(pause) = self.throttle.pause(pressure, storing, Instant::now()) {
-                    let _stall = self.stalls.begin(self.checkpoints.tightest());
-                    sleep(pause).await;
-                }
-                return Ok(());
+                return Ok(pressure);
             }
             self.wake();
             let _stall = self.stalls.begin(self.checkpoints.tightest());
@@ -178,7 +184,7 @@ impl Flusher {
         }
     }
 
-    /// The time spent waiting in [`room`](Self::room).
+    /// The time that writes have waited for the engine.
     pub(crate) fn stalled(&self) -> Stalled {
         self.stalls.report()
     }

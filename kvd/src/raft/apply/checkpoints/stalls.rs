@@ -23,7 +23,7 @@ pub(crate) struct Stalled {
     pub(crate) limit: Option<BacklogLimit>,
 }
 
-/// The waits of the one task that applies entries.
+/// The waits of the proposer and of apply. Overlapping waits count once.
 pub(super) struct Stalls(Mutex<StallState>);
 
 struct StallState {
@@ -31,6 +31,7 @@ struct StallState {
     total: Duration,
     /// The running wait, and the uptime until which it has been counted.
     running: Option<(BacklogLimit, Duration)>,
+    waiters: usize,
     /// The waits for each of [`BacklogLimit::ALL`] by second of uptime, oldest first.
     seconds: VecDeque<(u64, [Duration; BacklogLimit::ALL.len()])>,
 }
@@ -44,6 +45,7 @@ impl Stalls {
             started: Instant::now(),
             total: Duration::ZERO,
             running: None,
+            waiters: 0,
             seconds: VecDeque::new(),
         }))
     }
@@ -59,6 +61,7 @@ impl Stalls {
     pub(super) fn begin(&self, limit: BacklogLimit) -> Stall<'_> {
         let (mut state, uptime) = self.current();
         state.running = Some((limit, uptime));
+        state.waiters += 1;
         Stall(self)
     }
 
@@ -89,7 +92,11 @@ impl Stalls {
 
 impl Drop for Stall<'_> {
     fn drop(&mut self) {
-        self.0.current().0.running = None;
+        let (mut state, _) = self.0.current();
+        state.waiters -= 1;
+        if state.waiters == 0 {
+            state.running = None;
+        }
     }
 }
 

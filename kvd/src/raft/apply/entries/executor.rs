@@ -25,6 +25,7 @@ use super::outcome::BatchOutcome;
 use crate::access::Access;
 use crate::push::Audience;
 use crate::raft::apply::checkpoints::schedule::replay_work;
+use crate::raft::apply::costs::BatchCosts;
 use crate::raft::apply::position::Position;
 use crate::raft::apply::scripts::precomputed::{Computed, Precomputed};
 use crate::raft::apply::scripts::prepared::ScriptGuard;
@@ -75,6 +76,7 @@ pub struct Executor {
     applied_bytes: usize,
     precomputed: Arc<Precomputed>,
     pub(crate) running: Arc<RunningCommand>,
+    pub(crate) costs: Arc<BatchCosts>,
     /// See [`Self::take_replay_work`].
     replay_work: Duration,
     /// See [`Self::take_rehearsed`].
@@ -153,6 +155,7 @@ impl Executor {
             applied_bytes: 0,
             precomputed: Arc::default(),
             running: Arc::default(),
+            costs: Arc::default(),
             replay_work: Duration::ZERO,
             rehearsed: Duration::ZERO,
         })
@@ -365,7 +368,12 @@ impl Executor {
         }
         for entry in entries {
             let outcome = apply(entry, &mut txn, &mut cursor, |group, txn, seed, asked| {
-                run_group(group, txn, seed, asked, None)
+                let began = Instant::now();
+                let outcome = run_group(group, txn, seed, asked, None)?;
+                if !outcome.replies().is_empty() {
+                    self.costs.record(group, began.elapsed());
+                }
+                Ok(outcome)
             })?;
             cursor.passed(entry);
             let is_last = outcome.asked || outcome.is_full;

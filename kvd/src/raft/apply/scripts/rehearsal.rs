@@ -24,6 +24,7 @@ use super::precomputed::{Computed, Overlay};
 use super::prepared::{ScriptGuard, put_effects, within_once};
 use crate::access::Caller;
 use crate::push::ScriptReads;
+use crate::raft::apply::costs::BatchCosts;
 use crate::raft::apply::entries::batch::{GroupError, known_row, prefetch, run_command, run_group};
 use crate::raft::apply::entries::executor::{
     ApplyCursor, Outcome, Stop, expiry_limit, group_seed, wants_events,
@@ -59,6 +60,7 @@ pub(crate) struct Rehearsal<'a> {
     /// No further batch joins an entry of this size.
     pub(crate) entry_bytes: usize,
     pub(crate) control: &'a RehearsalControl,
+    pub(crate) costs: &'a BatchCosts,
 }
 
 /// Lets the proposer shorten a rehearsal that is running.
@@ -231,7 +233,9 @@ impl Rehearsal<'_> {
             // Each batch begins with room, so none is deferred whole. Deferred commands are not logged.
             txn.limit_work();
             let room = txn.room();
+            let batch_began = Instant::now();
             let batch = self.rewrite(group, &mut txn, seed).map_err(stop)?;
+            self.costs.record(group, batch_began.elapsed());
             bytes += batch.group.bytes() + batch.messages.iter().map(Message::bytes).sum::<usize>();
             if bytes > self.allowance.bytes + ERROR_BYTES || self.control.is_cancelled() {
                 // It runs again as the first of an entry, unless it is that already.

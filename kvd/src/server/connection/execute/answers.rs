@@ -11,6 +11,7 @@ use kvd_core::resp::Reply;
 use tokio::time::Instant;
 
 use super::local;
+use crate::admission::limits::OWN_REPLY_BYTES;
 use crate::push::Probe;
 use crate::raft::apply::entries::outcome::aborted;
 use crate::raft::apply::scripts::messages;
@@ -20,7 +21,6 @@ use crate::server::connection::output::ReplyWriter;
 use crate::server::connection::socket::Disconnected;
 use crate::server::host::{Host, internal};
 use crate::server::reads::Claim;
-use crate::server::replies::OWN_BYTES;
 use crate::server::request::Request;
 use crate::server::session::Session;
 use crate::server::shared::Shared;
@@ -98,7 +98,7 @@ pub(super) async fn answer(
             }
         };
         replies.push(reply);
-        if local_bytes > OWN_BYTES {
+        if local_bytes > OWN_REPLY_BYTES {
             local_bytes = 0;
             let replies = std::mem::take(&mut replies);
             if sent.is_ok() {

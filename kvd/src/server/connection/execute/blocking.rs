@@ -13,6 +13,7 @@ use kvd_core::resp::Reply;
 use tokio::time::{Instant, sleep};
 
 use super::redirect::refusals;
+use crate::admission::WorkClass;
 use crate::env;
 use crate::node::ReadLevel;
 use crate::raft::entry::Group;
@@ -344,11 +345,12 @@ async fn first_step(
     let requests = std::slice::from_ref(request);
     let db = request.db;
     let inline = is_quick(&*shared.host, request);
+    let ticket = (!inline).then(|| session.entry.ticket(WorkClass::Short, 0));
     loop {
         let (reading, _permit) = shared
             .reader
             .views
-            .checked(session, &mut attempts, requests, !inline)
+            .checked(session, &mut attempts, requests, ticket.as_ref())
             .await?;
         let inline = inline && reading.fetcher.is_none();
         let look = move || {

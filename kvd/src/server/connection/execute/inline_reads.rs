@@ -7,12 +7,13 @@ use kvd_core::resp::{OutputBuffer, Protocol, Reply};
 use kvd_core::{allowance, command, resp, storage};
 use tokio::time::Instant;
 
+use crate::admission::limits::OWN_REPLY_BYTES;
 use crate::node::Reading;
 use crate::server::connection::batch::{BatchStep, commands};
 use crate::server::host::Host;
 use crate::server::proposed::BatchError;
 use crate::server::reads::{INLINE_READS_MAX, ReadAttempts, failed};
-use crate::server::replies::{BATCH_BYTES_MAX, OWN_BYTES};
+use crate::server::replies::BATCH_BYTES_MAX;
 use crate::server::request::Request;
 use crate::server::session::Session;
 use crate::server::shared::Shared;
@@ -63,7 +64,7 @@ pub(super) async fn answer_some(
     let views = &shared.reader.views;
     let mut attempts = ReadAttempts::new(session.read_level());
     let ran = loop {
-        let (reading, _) = views.checked(session, &mut attempts, &[], false).await?;
+        let (reading, _) = views.checked(session, &mut attempts, &[], None).await?;
         views.check_slots(&reading, commands(steps))?;
         // The barrier may have brought a change of the user, which the general path handles.
         let grant = session.login().grant();
@@ -110,7 +111,7 @@ fn answer_from(
     }
     let mut ran = Ran::default();
     let begin = out.len();
-    let bytes_max = OWN_BYTES + shared.reader.replies().room();
+    let bytes_max = OWN_REPLY_BYTES + shared.reader.replies().room();
     for step in steps {
         let bytes = out.len() - begin;
         if ran.requests > 0 && bytes >= BATCH_BYTES_MAX.min(bytes_max) {

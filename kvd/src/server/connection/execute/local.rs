@@ -3,6 +3,7 @@
 
 use std::time::Duration;
 
+use kvd_core::command::data::search::session::CursorRequest;
 use kvd_core::command::session::effect::{Backup, ReplyMode};
 use kvd_core::command::{Action, Effect};
 use kvd_core::pubsub::Family;
@@ -25,14 +26,21 @@ pub(super) async fn answer(
     output: &mut ReplyWriter,
     step: BatchStep,
 ) -> Result<(), Disconnected> {
-    let has_data =
-        matches!(&step, BatchStep::Local(_, Some(action)) if matches!(**action, Action::Cursor(_)));
-    match perform_step(shared, session, output, step).await {
-        Some(reply) if has_data => {
-            Box::pin(output.send(session, &shared.reader, vec![reply], None)).await?
+    if let BatchStep::Local(request, Some(action)) = &step
+        && let Action::Cursor(CursorRequest::Read { id, count }) = **action
+    {
+        let cursors = shared.reader.cursors();
+        let started = Instant::now();
+        let page = Box::pin(cursors.begin_page(session, id, count)).await;
+        shared
+            .stats
+            .count_one(session, request, page.is_err(), started.elapsed());
+        match page {
+            Ok(page) => Box::pin(output.send_page(session, cursors, page)).await?,
+            Err(error) => output.put(&error, session.protocol()),
         }
-        Some(reply) => output.put(&reply, session.protocol()),
-        None => {}
+    } else if let Some(reply) = perform_step(shared, session, output, step).await {
+        output.put(&reply, session.protocol());
     }
     output.socket().flush_if_large().await
 }
@@ -89,7 +97,7 @@ pub(super) async fn perform_queued(
             // Outside subscriber mode, a RESP2 client would take a late message for a reply.
             if session.protocol() == Protocol::Resp2
                 && !session.subscriptions.any()
-                && session.entry.inbox.take().is_err()
+                && session.discard_pushes().await.is_err()
             {
                 session.close();
             }
@@ -111,7 +119,11 @@ async fn perform(
 ) -> Option<Reply> {
     match action {
         // The future of all handlers costs more than a message without subscribers.
-        Action::Effect(Effect::Publish(message)) => Some(publish(&*shared.host, message)),
+        Action::Effect(Effect::Publish(message)) => {
+            let receivers = publish(&*shared.host, message);
+            shared.host.audience().topics.backlog.wait_for_spool().await;
+            Some(receivers)
+        }
         other => Box::pin(dispatch(shared, session, output, other)).await,
     }
 }

@@ -28,12 +28,14 @@ use tokio::time::Instant;
 use self::answers::{Executed, answer, refuse, refuse_commands};
 use self::segment::{ProposalRules, Segment};
 use self::writes::StepProposer;
-use super::batch::{BYTES_MAX, Batch, BatchStep, commands};
+use super::batch::{Batch, BatchStep, commands};
 use super::cut_off::CutOffGuard;
 use super::output::ReplyWriter;
 use super::pause::Paused;
 use super::slots::Hold;
 use super::socket::Disconnected;
+use crate::admission::limits::LARGE_BYTES;
+use crate::outcome;
 use crate::server::host::Condition;
 use crate::server::proposed::BatchError;
 use crate::server::session::Session;
@@ -78,12 +80,18 @@ impl BatchExecutor {
         // These requests may have arrived after the last barrier began.
         session.forget_barrier();
         let mut hold = Hold::default();
+        let is_large = batch.bytes() >= LARGE_BYTES;
         while let steps @ [_, ..] = batch.steps() {
             if let BatchStep::Reply(reply) = &steps[0] {
                 output.put(reply, session.protocol());
                 batch.discard(1);
                 output.socket().flush_if_large().await?;
                 continue;
+            }
+            if session.entry.is_killed() {
+                session.close();
+                batch.discard(batch.len());
+                break;
             }
             let stays_out = self.proposer.take_has_left_out_step() && !steps[0].writes();
             let proposal = rules
@@ -92,6 +100,13 @@ impl BatchExecutor {
                 .and_then(|rules| rules.proposal(steps));
             let segment = proposal.unwrap_or_else(|| segment::unlogged(steps));
             let steps = &mut steps[..segment.len()];
+            if !matches!(segment, Segment::Proposal(_)) {
+                // Other steps may take any time, and are not copied.
+                output.socket().memory.reset();
+            } else if is_large {
+                let bytes = steps.iter().map(BatchStep::bytes).sum();
+                Box::pin(output.socket().reserve_for_proposal(bytes)).await?;
+            }
             // The earlier segments may have taken long, so the pause and the user are checked again.
             if shared.clients.pause.any()
                 && let Some(paused) = Box::pin(Paused::of_steps(shared, session, steps)).await
@@ -124,6 +139,7 @@ impl BatchExecutor {
                 .run(pin!(run(shared, proposer, session, output, batch, segment)))
                 .await??;
             match ran {
+                Err(_) if session.entry.is_killed() => return Err(Disconnected),
                 Err(BatchError::Misplaced) => {
                     Box::pin(hold.back_off()).await;
                     continue;
@@ -187,12 +203,19 @@ async fn run(
             session.tracker.settle_scripts(scripts);
             return answered;
         }
+        (Segment::Proposal(_), _) if shared.clients.is_too_late_to_write() => {
+            Err(outcome::stopping().into())
+        }
         (Segment::Proposal(_), _) => {
-            let proposal = pin!(proposer.propose(session, steps, output.take_has_spooled_write()));
-            match is_bulk.then(|| shared.writer.read_ahead_permit()).flatten() {
-                Some(_permit) => Box::pin(output.socket().reading_ahead(proposal, BYTES_MAX)).await,
-                None => proposal.await,
-            }
+            let is_heavy = output.take_has_spooled_write();
+            let socket = output.socket();
+            let proposal = pin!(proposer.propose(session, steps, is_heavy, socket.memory.waited()));
+            let proposed = match is_bulk.then(|| shared.admission.try_read_ahead()).flatten() {
+                Some(_grant) => Box::pin(socket.reading_ahead(proposal)).await,
+                None => socket.watching(proposal).await,
+            };
+            socket.memory.reset();
+            proposed
         }
         (Segment::Single, BatchStep::Local(..)) => {
             return local::answer(shared, session, output, batch.pop())
@@ -200,7 +223,8 @@ async fn run(
                 .map(Ok);
         }
         (Segment::Single, step) => {
-            Box::pin(reads::read_transaction(&shared.reader, session, step)).await
+            let read = Box::pin(reads::read_transaction(&shared.reader, session, step));
+            output.socket().watching(read).await
         }
     };
     session.tracker.settle_scripts(scripts);

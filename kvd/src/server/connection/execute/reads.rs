@@ -4,12 +4,13 @@ use tokio::time::Instant;
 
 use super::answers::Executed;
 use super::inline_reads;
+use crate::admission::limits::OWN_REPLY_BYTES;
 use crate::server::connection::batch::{Batch, BatchStep, commands};
 use crate::server::connection::output::ReplyWriter;
 use crate::server::connection::socket::Disconnected;
 use crate::server::proposed::BatchError;
 use crate::server::reads::Reader;
-use crate::server::replies::{HeldReply, OWN_BYTES};
+use crate::server::replies::HeldReply;
 use crate::server::request::Request;
 use crate::server::session::Session;
 use crate::server::shared::Shared;
@@ -32,21 +33,19 @@ pub(super) async fn answer_some(
             Ok(0) => {}
             Ok(answered) => {
                 batch.discard(answered);
-                let leased = (socket.out.len() - pending).checked_sub(OWN_BYTES);
-                let _lease = leased.map(|bytes| shared.reader.replies().lease(bytes));
+                let shared_bytes = (socket.out.len() - pending).checked_sub(OWN_REPLY_BYTES);
+                let _grant = shared_bytes.map(|bytes| shared.admission.replies.charge(bytes));
                 return socket.flush_if_large().await.map(Ok);
             }
             Err(error) => return Ok(Err(error)),
         }
     }
     let requests: Vec<Request> = commands(steps).cloned().collect();
-    let has_query = requests.iter().any(|request| request.spec.is_query());
+    if requests.iter().any(|request| request.spec.is_query()) {
+        session.entry.cancellation.watch();
+    }
     let read = Box::pin(shared.reader.read_some(session, requests, may_inline));
-    let read = if has_query {
-        Box::pin(output.socket().while_connected(read)).await?
-    } else {
-        Some(read.await)
-    };
+    let read = Box::pin(output.socket().while_connected(read)).await?;
     let replies = match read {
         Some((_, Ok(replies))) => replies,
         Some((_, Err(error))) => return Ok(Err(error)),
@@ -77,7 +76,7 @@ pub(super) async fn read_transaction(
 ) -> Result<Executed, BatchError> {
     let requests: Vec<Request> = step.commands().cloned().collect();
     let watched = step.watched().cloned().unwrap_or_default();
-    let claim = reader.pool.claim();
+    let claim = reader.claim(session, &requests);
     let mut replies = Vec::new();
     if !requests.is_empty() || !watched.is_empty() {
         replies = reader

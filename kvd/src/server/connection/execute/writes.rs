@@ -1,6 +1,7 @@
 //! Proposes the reads and writes of a segment as one command batch.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use smallvec::SmallVec;
 
@@ -51,6 +52,7 @@ impl StepProposer {
         session: &mut Session,
         steps: &[BatchStep],
         is_heavy: bool,
+        waited: Duration,
     ) -> Result<Executed, BatchError> {
         let (proposed, was_cut) = self.window.next(logged(steps).count());
         let (requests, division) = self.mark(steps, proposed);
@@ -62,7 +64,14 @@ impl StepProposer {
             .unwrap_or(&unwatched);
         let (extent, mut replies) = self
             .writer
-            .propose(session, &requests, watched, division, is_heavy || was_cut)
+            .propose(
+                session,
+                &requests,
+                watched,
+                division,
+                is_heavy || was_cut,
+                waited,
+            )
             .await?;
         if extent == Extent::Whole {
             // No request may be proposed twice, whatever a host has answered.

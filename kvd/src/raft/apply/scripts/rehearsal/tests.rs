@@ -39,6 +39,7 @@ fn rehearsing<T>(
         },
         entry_bytes,
         control,
+        costs: &BatchCosts::default(),
     })
 }
 

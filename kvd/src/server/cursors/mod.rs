@@ -6,8 +6,10 @@
 //! Some programs take the first page and abandon the cursor. When a user has no place left, or the
 //! spool has no space, the user's oldest unread cursor makes room.
 
+mod rows;
+
 use std::cell::RefCell;
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::BTreeMap;
 use std::io;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -17,21 +19,18 @@ use derive_new::new;
 use kvd_core::allowance;
 use kvd_core::command::data::search::session::{CursorRequest, check_cursor_access};
 use kvd_core::lock::Locked as _;
-use kvd_core::resp::{self, OutputBuffer, Protocol, Reply, ReplyDecoder, refusal};
-use kvd_core::search::cursor::{CursorSink, PAGE_BYTES_MAX, Paging};
+use kvd_core::resp::{OutputBuffer, Protocol, Reply, refusal};
+use kvd_core::search::cursor::{CursorSink, Paging};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep};
 
+use self::rows::StoredRows;
 use super::session::Session;
 use crate::env;
 use crate::node::{ReplySpool, SpooledPiece};
 
-/// An idle cursor has at most two pieces of about this size in memory.
-const PIECE_BYTES: usize = 32 << 10;
-
 const USER_CURSORS_MAX: usize = 1024;
 const EXPIRY_INTERVAL: Duration = Duration::from_secs(1);
-const READ_TIME_MAX: Duration = Duration::from_secs(30);
 
 /// The name of its user, and its id.
 type CursorKey = (Bytes, u64);
@@ -49,6 +48,7 @@ pub(crate) struct Cursors {
 struct Cursor {
     paging: Paging,
     rows: StoredRows,
+    _place: Option<OwnedSemaphorePermit>,
     /// `None` until its id is sent.
     idle_since: Option<Instant>,
     /// `None` after the first FT.CURSOR READ.
@@ -87,14 +87,33 @@ impl Drop for NewCursor {
     }
 }
 
-/// Rows in RESP3: first those in the decoder, and last those in the tail.
-#[derive(Default)]
-struct StoredRows {
-    count: usize,
-    decoder: ReplyDecoder,
-    spooled: VecDeque<SpooledPiece>,
-    tail: OutputBuffer,
-    _place: Option<OwnedSemaphorePermit>,
+/// The next rows of a cursor, mostly still in the spool. Dropping it closes the cursor.
+pub(crate) struct CursorPage {
+    key: CursorKey,
+    cursor: Cursor,
+    rows: StoredRows,
+}
+
+impl CursorPage {
+    /// The bytes of its reply before and after the rows.
+    pub(super) fn frame(&self, protocol: Protocol) -> [OutputBuffer; 2] {
+        self.cursor
+            .paging
+            .frame(self.rows.count(), self.next_id(), protocol)
+    }
+
+    /// Some of its rows; none at its end.
+    pub(super) async fn next_rows(&mut self) -> io::Result<Vec<Reply>> {
+        self.rows.take_piece().await
+    }
+
+    fn next_id(&self) -> u64 {
+        if self.cursor.rows.count() == 0 {
+            0
+        } else {
+            self.key.1
+        }
+    }
 }
 
 /// Takes the rows of one query.
@@ -105,32 +124,26 @@ pub(super) struct CursorWriter<'a> {
     #[new(default)]
     rows: RefCell<StoredRows>,
     #[new(default)]
+    place: RefCell<Option<OwnedSemaphorePermit>>,
+    #[new(default)]
     pub(super) finished: RefCell<Option<NewCursor>>,
 }
 
 impl CursorSink for CursorWriter<'_> {
     fn add(&self, row: &Reply) -> Result<(), Reply> {
         let rows = &mut *self.rows.borrow_mut();
-        if rows.count == 0 {
-            rows._place = Some(self.cursors.take_place(self.user)?);
+        if rows.count() == 0 {
+            self.place
+                .replace(Some(self.cursors.take_place(self.user)?));
         }
-        rows.count += 1;
-        resp::write(row, Protocol::Resp3, &mut rows.tail);
-        if let Some(spool) = self
-            .cursors
-            .spool
-            .as_ref()
-            .filter(|_| rows.tail.len() >= PIECE_BYTES)
-        {
-            let piece = std::mem::take(&mut rows.tail);
-            match allowance::excluding(|| self.cursors.store(spool, &piece, self.user)) {
-                Ok(spooled) => rows.spooled.push_back(spooled),
-                Err(error) => {
-                    return refusal(format!("ERR cannot store the rows of the cursor: {error}"));
-                }
-            }
-        }
-        Ok(())
+        rows.push(row);
+        let Some(spool) = &self.cursors.spool else {
+            return Ok(());
+        };
+        rows.spool_full_piece(|piece| {
+            allowance::excluding(|| self.cursors.store(spool, piece, self.user))
+        })
+        .or_else(|error| refusal(format!("ERR cannot store the rows of the cursor: {error}")))
     }
 
     fn finish(&self, paging: Paging) -> u64 {
@@ -150,6 +163,7 @@ impl CursorSink for CursorWriter<'_> {
         let cursor = Cursor {
             paging,
             rows: self.rows.take(),
+            _place: self.place.take(),
             idle_since: None,
             unread_since: Some(Instant::now()),
         };
@@ -189,7 +203,7 @@ impl Cursors {
             match spool.write(piece) {
                 Err(error)
                     if error.kind() == io::ErrorKind::StorageFull
-                        && self.close_oldest_unread(user, |rows| !rows.spooled.is_empty()) => {}
+                        && self.close_oldest_unread(user, StoredRows::uses_spool) => {}
                 written => return written,
             }
         }
@@ -217,66 +231,75 @@ impl Cursors {
         }
     }
 
-    /// FT.CURSOR.
+    /// FT.CURSOR, with its whole reply in memory, as a transaction needs it.
     pub(super) async fn handle(
         &self,
         session: &Session,
         request: CursorRequest,
     ) -> Result<Reply, Reply> {
-        let key = |id| (session.login().name.clone(), id);
-        let take = |id| {
-            let cursor = self.open.locked().remove(&key(id));
-            cursor.filter(|cursor| !cursor.has_expired())
-        };
-        let (id, count) = match request {
+        let mut page = match request {
             CursorRequest::Delete { id } => {
-                return take(id)
+                let cursor = self.take(&(session.login().name.clone(), id));
+                return cursor
                     .map(|_| Reply::Ok)
                     .ok_or(Reply::error("Cursor does not exist"));
             }
-            CursorRequest::Read { id, count } => (id, count),
+            CursorRequest::Read { id, count } => self.begin_page(session, id, count).await?,
         };
-        let mut cursor =
-            take(id).ok_or_else(|| Reply::error(format!("Cursor not found, id: {id}")))?;
+        let mut rows = Vec::new();
+        while page.rows.count() > 0 {
+            rows.extend(page.next_rows().await.map_err(unreadable)?);
+        }
+        let reply = page
+            .cursor
+            .paging
+            .reply(rows, page.next_id(), session.protocol());
+        self.end_page(page);
+        Ok(reply)
+    }
+
+    /// Takes the cursor out of the table, until [`Self::end_page`].
+    pub(super) async fn begin_page(
+        &self,
+        session: &Session,
+        id: u64,
+        count: Option<usize>,
+    ) -> Result<CursorPage, Reply> {
+        let key = (session.login().name.clone(), id);
+        let mut cursor = self
+            .take(&key)
+            .ok_or_else(|| Reply::error(format!("Cursor not found, id: {id}")))?;
         check_cursor_access(
             session.login().restricted().map(|user| &**user),
             &cursor.paging,
         )?;
         cursor.paging.count = count.unwrap_or(cursor.paging.count);
-        let rows = cursor.rows.page(cursor.paging.count).await;
-        let rows = rows.map_err(|error| {
-            Reply::error(format!("ERR cannot read the rows of the cursor: {error}"))
-        })?;
-        if cursor.rows.count == 0 {
-            return Ok(cursor.paging.reply(rows, 0, session.protocol()));
+        let rows = cursor
+            .rows
+            .split_page(cursor.paging.count)
+            .await
+            .map_err(unreadable)?;
+        Ok(CursorPage { key, cursor, rows })
+    }
+
+    /// The client has all rows of the page.
+    pub(super) fn end_page(&self, page: CursorPage) {
+        let CursorPage {
+            key, mut cursor, ..
+        } = page;
+        if cursor.rows.count() > 0 {
+            cursor.idle_since = Some(Instant::now());
+            cursor.unread_since = None;
+            self.open.locked().insert(key, cursor);
         }
-        let reply = cursor.paging.reply(rows, id, session.protocol());
-        cursor.idle_since = Some(Instant::now());
-        cursor.unread_since = None;
-        self.open.locked().insert(key(id), cursor);
-        Ok(reply)
+    }
+
+    fn take(&self, key: &CursorKey) -> Option<Cursor> {
+        let cursor = self.open.locked().remove(key);
+        cursor.filter(|cursor| !cursor.has_expired())
     }
 }
 
-impl StoredRows {
-    async fn page(&mut self, count: usize) -> io::Result<Vec<Reply>> {
-        let (mut rows, mut bytes) = (Vec::new(), 0);
-        while self.count > 0 && rows.len() < count && bytes < PAGE_BYTES_MAX {
-            if let Some(row) = self.decoder.next().map_err(io::Error::other)? {
-                self.count -= 1;
-                bytes += row.bytes();
-                rows.push(row);
-            } else if let Some(piece) = self.spooled.pop_front() {
-                let read = timeout(READ_TIME_MAX, piece.take()).await?;
-                self.decoder.feed(&read.map_err(io::Error::other)??);
-            } else if self.tail.is_empty() {
-                return Err(io::ErrorKind::UnexpectedEof.into());
-            } else {
-                std::mem::take(&mut self.tail)
-                    .chunks()
-                    .for_each(|chunk| self.decoder.feed(chunk));
-            }
-        }
-        Ok(rows)
-    }
+fn unreadable(error: io::Error) -> Reply {
+    Reply::error(format!("ERR cannot read the rows of the cursor: {error}"))
 }

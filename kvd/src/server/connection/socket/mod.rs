@@ -8,8 +8,10 @@
 //! A full queue applies backpressure. If the client still does not read, the queue *overflows*:
 //! all input is discarded from then on, so that the client's write returns and it sees the error.
 
+mod waits;
+
 use std::collections::VecDeque;
-use std::future::{Future, pending, poll_fn};
+use std::future::{Future, poll_fn};
 use std::io::IoSlice;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
@@ -24,9 +26,11 @@ use kvd_core::resp::OutputBuffer;
 use tokio::io::{AsyncReadExt as _, AsyncWrite as _, AsyncWriteExt as _};
 use tokio::time::{Instant, timeout, timeout_at};
 
+use super::request_memory::RequestMemory;
+use crate::admission::Admission;
 use crate::env::Stream;
 use crate::metrics::Metrics;
-use crate::server::clients::{ClientEntry, Clients};
+use crate::server::clients::ClientEntry;
 use crate::server::request::Request;
 
 /// Input buffers grow in steps of this size, whatever length a request announces.
@@ -42,8 +46,6 @@ const WRITE_SLICES_MAX: usize = 64;
 /// Reading ahead starts after a write has blocked this long. A client that is reading its replies
 /// gets ordinary TCP backpressure instead.
 const READ_AHEAD_AFTER: Duration = Duration::from_millis(10);
-/// Reading ahead copies the input once more, which does not pay during shorter work.
-const SLOW_WORK: Duration = Duration::from_millis(1);
 
 /// A full query buffer overflows when the client reads nothing for this long.
 const OVERFLOW_AFTER: Duration = Duration::from_secs(1);
@@ -70,6 +72,7 @@ pub(super) struct Socket {
     stream: Stream,
     entry: Arc<ClientEntry>,
     metrics: Arc<Metrics>,
+    pub(super) memory: RequestMemory,
     /// The bytes that the parser works on.
     pub(super) input: BytesMut,
     /// Bytes that follow `input`, in chunks that are freed as they are consumed.
@@ -115,8 +118,14 @@ fn make_room(input: &mut BytesMut, needed: usize) {
 }
 
 impl Socket {
-    pub(super) fn new(stream: Stream, entry: Arc<ClientEntry>, metrics: Arc<Metrics>) -> Self {
+    pub(super) fn new(
+        stream: Stream,
+        entry: Arc<ClientEntry>,
+        metrics: Arc<Metrics>,
+        admission: Arc<Admission>,
+    ) -> Self {
         Socket {
+            memory: RequestMemory::new(admission, entry.clone()),
             stream,
             entry,
             metrics,
@@ -253,6 +262,7 @@ impl Socket {
         let mut room = (&mut self.input).limit(needed.max(INPUT_KEPT));
         let read = ready!(pin!(self.stream.read_buf(&mut room)).poll(cx));
         let Ok(count @ 1..) = read else {
+            self.record_close();
             return Poll::Ready(Err(Disconnected));
         };
         self.metrics.input_bytes.fetch_add(count as u64, Relaxed);
@@ -267,13 +277,22 @@ impl Socket {
         if keep && !chunk.is_empty() {
             self.read_ahead.push_back(chunk);
         }
-        let count = ready!(read).map_err(|_| Disconnected)?;
+        let read = ready!(read);
+        if !matches!(read, Ok(1..)) {
+            self.record_close();
+        }
+        let count = read.map_err(|_| Disconnected)?;
         if keep {
             self.set_read_ahead_bytes(self.read_ahead_bytes + count);
         }
         self.eof = count == 0;
         self.metrics.input_bytes.fetch_add(count as u64, Relaxed);
         Poll::Ready(Ok(()))
+    }
+
+    fn record_close(&self) {
+        self.entry.cancellation.close();
+        self.memory.report_closed();
     }
 
     fn has_output(&self) -> bool {
@@ -378,6 +397,7 @@ impl Socket {
 
     /// Waits until some output is written, reading ahead meanwhile.
     async fn send_blocked(&mut self) -> Result<(), Disconnected> {
+        self.memory.release();
         self.report_buffers();
         if let Ok(sent) = timeout(READ_AHEAD_AFTER, self.transfer(false)).await {
             return sent.map(|_| ());
@@ -403,104 +423,6 @@ impl Socket {
 
     fn stall_deadline(&self) -> Instant {
         Instant::now() + if self.has_overflowed() { LINGER } else { STALL }
-    }
-
-    /// Keeps data moving in both directions while a command blocks. Returns when the client has
-    /// closed its writing side, and fails when it is gone or its input has overflowed.
-    pub(super) async fn pump_until_eof(&mut self) -> Result<(), Disconnected> {
-        while !self.eof {
-            if self.has_overflowed() {
-                return Err(Disconnected);
-            }
-            self.transfer_within_limit().await?;
-        }
-        Ok(())
-    }
-
-    /// Like [`unless_gone`](Self::unless_gone), and also drops `work` when the server stops.
-    pub(super) async fn while_served<T>(
-        &mut self,
-        clients: &Clients,
-        work: impl Future<Output = T>,
-        grace: Duration,
-    ) -> Option<T> {
-        tokio::select! {
-            biased;
-            done = self.unless_gone(work, grace) => done,
-            () = clients.stopped() => None,
-        }
-    }
-
-    /// Drops `work` if the client is killed, or `grace` after it has closed its writing side.
-    pub(super) async fn unless_gone<T>(
-        &mut self,
-        work: impl Future<Output = T>,
-        grace: Duration,
-    ) -> Option<T> {
-        let gone = async {
-            if self.pump_until_eof().await.is_ok() {
-                tokio::time::sleep(grace).await;
-            }
-        };
-        tokio::select! {
-            biased;
-            done = work => Some(done),
-            () = gone => None,
-        }
-    }
-
-    /// Completes `work`, and reads up to `bytes_max` ahead meanwhile. The kernel's buffer alone may hold
-    /// only a small part of the next batch.
-    pub(super) async fn reading_ahead<T>(
-        &mut self,
-        work: impl Future<Output = T>,
-        bytes_max: usize,
-    ) -> T {
-        let bytes_max = bytes_max.min(self.query_bytes_max / 2);
-        let read = async {
-            tokio::time::sleep(SLOW_WORK).await;
-            while self.mode == InputMode::Keep && !self.eof && self.unprocessed_bytes() < bytes_max
-            {
-                // The next wait for input finds a broken stream again.
-                if poll_fn(|cx| self.poll_read_ahead(cx)).await.is_err() {
-                    break;
-                }
-            }
-            pending().await
-        };
-        tokio::select! {
-            biased;
-            done = work => done,
-            never = read => never,
-        }
-    }
-
-    /// Drops `work` once its reply cannot be delivered. A kill is an error. A broken stream gives
-    /// `None`, since the requests that have arrived must still be executed.
-    ///
-    /// An end of input drops nothing: TCP does not show whether that client still reads.
-    pub(super) async fn while_connected<T>(
-        &mut self,
-        work: impl Future<Output = T>,
-    ) -> Result<Option<T>, Disconnected> {
-        let gone = async {
-            tokio::time::sleep(READ_AHEAD_AFTER).await;
-            // Read only a little ahead, so that a long pipeline keeps its backpressure.
-            let bytes_max = INPUT_KEPT.min(self.query_bytes_max / 2);
-            while !self.is_broken {
-                let read_ahead = self.unprocessed_bytes() < bytes_max;
-                self.is_broken = self.transfer(read_ahead).await.is_err();
-            }
-        };
-        tokio::select! {
-            biased;
-            done = work => return Ok(Some(done)),
-            () = gone => {}
-        }
-        if self.entry.is_killed() {
-            return Err(Disconnected);
-        }
-        Ok(None)
     }
 
     /// Writes the remaining replies and shuts the stream down.

@@ -1,0 +1,146 @@
+//! Admission control: grants memory and workers to clients' batches, and decides which ones wait.
+//!
+//! A batch has a [`Ticket`]. Each resource is a [`Pool`] with a [`WaitQueue`], which has the rules for
+//! order and refusal. The proposer uses the same queue for the places in the log. `limits` has all
+//! sizes and times.
+//!
+//! Work takes its grants in the order of the fields of [`Admission`], so no two wait for each other. No
+//! grant that has a queue is kept while the node waits long for a client.
+
+pub(crate) mod limits;
+mod memory;
+mod pool;
+mod queue;
+#[cfg(test)]
+mod tests;
+mod ticket;
+
+use std::sync::atomic::AtomicUsize;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::{Arc, Mutex};
+
+use kvd_core::lock::Locked as _;
+
+use self::limits::PoolSizes;
+pub(crate) use self::memory::{MemoryGrant, MemoryPools};
+pub(crate) use self::pool::{Grant, Pool, Refused};
+pub use self::queue::QueueStatus;
+pub(crate) use self::queue::WaitQueue;
+pub(crate) use self::ticket::{Cancellation, Ticket, WorkClass};
+
+/// The resources that a node's clients share.
+pub struct Admission {
+    /// Large requests, from before they are read until they are applied.
+    pub(crate) requests: MemoryPools,
+    /// What running reads hold.
+    pub(crate) reads: MemoryPools,
+    /// The time slices of queries.
+    pub(crate) slices: Arc<Pool>,
+    /// A read on a worker has a grant of these, or else of `scans` or `interpreters`.
+    pub(crate) workers: ClassPools,
+    pub(crate) scans: ClassPools,
+    pub(crate) interpreters: Arc<Pool>,
+    /// Long writes that this node has sent to the leader.
+    pub(crate) forwards: Arc<Pool>,
+    /// Replies that wait for their clients. The excess goes to the spool, so nothing queues for it.
+    pub(crate) replies: Arc<Pool>,
+    /// Replies of writes on their way to the spool. Heavy writes wait until it is empty.
+    pub(crate) reply_overdraft: Arc<Pool>,
+    /// Push messages that wait for their clients. Their excess goes to the spool too.
+    pub(crate) pushes: Arc<Pool>,
+    /// The proposer's last report.
+    writes: Mutex<QueueStatus>,
+    budget_bytes: AtomicUsize,
+}
+
+/// A pool for each [`WorkClass`].
+pub(crate) struct ClassPools([Arc<Pool>; 2]);
+
+impl Admission {
+    pub(crate) fn new(budget_bytes: usize) -> Arc<Self> {
+        let admission = Admission {
+            requests: MemoryPools::new(limits::REQUEST_OVERDRAFTS),
+            reads: MemoryPools::new(limits::READ_OVERDRAFTS),
+            slices: Pool::new(limits::SLICES_MIN),
+            workers: ClassPools::new(limits::WORKERS),
+            scans: ClassPools::new(limits::SCANS),
+            interpreters: Pool::new(limits::INTERPRETERS),
+            forwards: Pool::new(limits::FORWARDS),
+            replies: Arc::default(),
+            reply_overdraft: Arc::default(),
+            pushes: Arc::default(),
+            writes: Mutex::default(),
+            budget_bytes: AtomicUsize::default(),
+        };
+        admission.set_budget(budget_bytes);
+        Arc::new(admission)
+    }
+
+    /// The node's whole memory budget.
+    pub(crate) fn budget_bytes(&self) -> usize {
+        self.budget_bytes.load(Relaxed)
+    }
+
+    pub(crate) fn set_budget(&self, bytes: usize) {
+        let sizes = PoolSizes::of(bytes);
+        self.budget_bytes.store(bytes, Relaxed);
+        self.requests.set_capacity(sizes.requests);
+        self.reads.set_capacity(sizes.reads);
+        self.replies.set_capacity(sizes.replies);
+        self.pushes.set_capacity(sizes.pushes);
+    }
+
+    pub(crate) fn set_io_threads(&self, threads: usize) {
+        self.slices
+            .set_capacity(limits::SLICES_MIN.max(limits::SLICES_PER_IO_THREAD * threads));
+    }
+
+    /// Memory for reading the next batch during a proposal.
+    pub(crate) fn try_read_ahead(&self) -> Option<Grant> {
+        let pool = self.requests.bytes.of(WorkClass::Long);
+        pool.try_take_within(limits::BATCH_BYTES_MAX, limits::READ_AHEAD_BYTES_MAX)
+    }
+
+    /// Memory for a reply that the spool has not taken.
+    pub(crate) fn try_hold_unspooled(&self, bytes: usize) -> Option<Grant> {
+        let limit = PoolSizes::of(self.budget_bytes()).replies_without_spool;
+        self.replies.try_take_within(bytes, limit)
+    }
+
+    pub(crate) fn report_writes(&self, status: QueueStatus) {
+        *self.writes.locked() = status;
+    }
+
+    /// Each queue by its name in INFO, the metrics and the status.
+    pub(crate) fn queues(&self) -> [(&'static str, QueueStatus); 7] {
+        let writes = *self.writes.locked();
+        [
+            ("request_memory", self.requests.status()),
+            ("read_memory", self.reads.status()),
+            ("queries", self.slices.status()),
+            ("workers", self.workers.status()),
+            ("scans", self.scans.status()),
+            ("read_scripts", self.interpreters.status()),
+            ("writes", writes.merge(self.forwards.status())),
+        ]
+    }
+}
+
+impl ClassPools {
+    fn new(capacities: [usize; 2]) -> Self {
+        ClassPools(capacities.map(Pool::new))
+    }
+
+    pub(crate) fn of(&self, class: WorkClass) -> &Arc<Pool> {
+        &self.0[class as usize]
+    }
+
+    fn used(&self) -> usize {
+        self.0.iter().map(|pool| pool.used()).sum()
+    }
+
+    fn status(&self) -> QueueStatus {
+        let [short, long] = &self.0;
+        short.status().merge(long.status())
+    }
+}

@@ -1,0 +1,314 @@
+//! The one kind of queue. It decides which waiter is next and which are refused, and never waits itself.
+//!
+//! Waiters are served by their arrival. A long delay alone refuses nothing, since clients may be patient.
+//! The queue reacts to the clients that give up:
+//!
+//! | state | reaction |
+//! | --- | --- |
+//! | the delay is high, and a client has just given up | those that can still be served in time go first |
+//! | the delay stays high: *overload* | the work of closed connections is refused |
+//! | it is very high, and most clients give up | new work is refused |
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+use tokio::time::Instant;
+
+use super::limits::{
+    BURST_TIME, CALM_TIME, DOOR_DELAY, HIGH_DELAY, OVERLOAD_AFTER, OVERLOAD_WAITERS_MIN,
+    PATIENCE_MIN, REPORT_AFTER, TURNS_PER_ROUND, WATCH_AFTER,
+};
+use super::ticket::Ticket;
+
+/// Waiters of one class, oldest first.
+pub(crate) struct WaitQueue<T> {
+    waiters: VecDeque<T>,
+    overload_waiters_min: usize,
+    congestion: Option<Congestion>,
+    /// The waiters that have been served.
+    turns: u64,
+    refused: u64,
+}
+
+/// A time of high delay.
+struct Congestion {
+    began: Instant,
+    last_seen: Instant,
+    is_overload: bool,
+    /// How long the last client waited before it gave up, and the turn until which that counts.
+    patience: Option<(Duration, u64)>,
+    given_up_at: Option<Instant>,
+    /// By how many the recent clients that gave up outnumber those that were served.
+    excess_given_up: usize,
+    /// Turns that went to closed connections, which were refused afterwards.
+    unused_turns: u64,
+}
+
+/// The state of the queues for one resource.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct QueueStatus {
+    /// The batches that wait now.
+    pub waiting: u64,
+    /// How long the oldest of them has waited.
+    pub delay_ms: u64,
+    /// The batches that were refused since the start.
+    pub refused: u64,
+    /// The delay has been high for some seconds.
+    pub congested: bool,
+}
+
+impl QueueStatus {
+    pub(crate) fn merge(self, other: QueueStatus) -> QueueStatus {
+        QueueStatus {
+            waiting: self.waiting + other.waiting,
+            delay_ms: self.delay_ms.max(other.delay_ms),
+            refused: self.refused + other.refused,
+            congested: self.congested || other.congested,
+        }
+    }
+}
+
+impl<T: AsRef<Ticket>> Default for WaitQueue<T> {
+    fn default() -> Self {
+        WaitQueue::overloaded_from(OVERLOAD_WAITERS_MIN)
+    }
+}
+
+impl<T: AsRef<Ticket>> WaitQueue<T> {
+    /// A queue that is never overloaded with fewer than `waiters`.
+    pub(crate) fn overloaded_from(waiters: usize) -> Self {
+        WaitQueue {
+            waiters: VecDeque::new(),
+            overload_waiters_min: waiters,
+            congestion: None,
+            turns: 0,
+            refused: 0,
+        }
+    }
+
+    pub(crate) fn len(&self) -> usize {
+        self.waiters.len()
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.waiters.is_empty()
+    }
+
+    pub(crate) fn iter(&self) -> impl Iterator<Item = &T> + Clone {
+        self.waiters.iter()
+    }
+
+    /// The caller must not change a ticket's arrival.
+    pub(crate) fn iter_mut(&mut self) -> impl Iterator<Item = &mut T> {
+        self.waiters.iter_mut()
+    }
+
+    /// How long the oldest waiter has waited.
+    pub(crate) fn delay(&self) -> Duration {
+        self.waiters
+            .front()
+            .map_or(Duration::ZERO, |oldest| oldest.as_ref().arrived.elapsed())
+    }
+
+    /// Adds new work, or returns it as refused.
+    pub(crate) fn push(&mut self, waiter: T) -> Option<T> {
+        let ticket = waiter.as_ref();
+        if self.congestion.is_some() {
+            self.measure(OVERLOAD_AFTER);
+        }
+        if ticket.is_cancelled() || ticket.cancellation.is_some() && self.is_door_closed() {
+            self.refused += 1;
+            return Some(waiter);
+        }
+        let older = self
+            .waiters
+            .iter()
+            .rposition(|other| other.as_ref().arrived <= ticket.arrived);
+        self.waiters
+            .insert(older.map_or(0, |place| place + 1), waiter);
+        None
+    }
+
+    /// Returns a waiter whose turn came to nothing to its place.
+    pub(crate) fn put_back(&mut self, waiter: T) {
+        let arrived = waiter.as_ref().arrived;
+        let place = self
+            .waiters
+            .partition_point(|other| other.as_ref().arrived < arrived);
+        self.waiters.insert(place, waiter);
+        self.turns = self.turns.saturating_sub(1);
+        if let Some(congestion) = &mut self.congestion
+            && congestion.excess_given_up > 0
+        {
+            congestion.excess_given_up += 1;
+        }
+    }
+
+    /// The waiter whose turn it is.
+    pub(crate) fn peek(&self) -> Option<&T> {
+        self.waiters.get(self.next_place())
+    }
+
+    /// Takes the waiter whose turn it is, if it `fits`.
+    pub(crate) fn pop_if(&mut self, fits: impl FnOnce(&T) -> bool) -> Option<T> {
+        let place = self.next_place();
+        if !fits(self.waiters.get(place)?) {
+            return None;
+        }
+        self.turns += 1;
+        if let Some(congestion) = &mut self.congestion {
+            congestion.excess_given_up = congestion.excess_given_up.saturating_sub(1);
+            congestion.unused_turns = congestion.unused_turns.saturating_sub(1);
+        }
+        self.waiters.remove(place)
+    }
+
+    /// Removes the waiters for which `leaves` holds.
+    pub(crate) fn extract(&mut self, mut leaves: impl FnMut(&mut T) -> bool) -> Vec<T> {
+        let mut waiters = Vec::from(std::mem::take(&mut self.waiters));
+        let left = waiters.extract_if(.., |waiter| leaves(waiter)).collect();
+        self.waiters = waiters.into();
+        left
+    }
+
+    /// Measures the delay, and removes the waiters that are refused. It must be called regularly.
+    pub(crate) fn review(&mut self) -> Vec<T> {
+        self.measure(BURST_TIME);
+        let now = Instant::now();
+        let turns = self.turns;
+        let mut congestion = self.congestion.take();
+        let refused = self.extract(|waiter| {
+            let ticket = waiter.as_ref();
+            if now >= ticket.arrived + WATCH_AFTER {
+                ticket.watch_client();
+            }
+            if let Some(congestion) = &mut congestion {
+                congestion.check_client(ticket, turns);
+            }
+            ticket.is_cancelled() || ticket.deadline <= now
+        });
+        self.congestion = congestion;
+        self.refused += refused.len() as u64;
+        refused
+    }
+
+    /// Applies the rules for a closed connection to work that has had its turn.
+    pub(super) fn review_served(&mut self, ticket: &Ticket) {
+        self.measure(BURST_TIME);
+        if let Some(congestion) = &mut self.congestion
+            && !ticket.is_cancelled()
+        {
+            congestion.check_client(ticket, self.turns);
+            if ticket.is_cancelled() {
+                congestion.unused_turns += 1;
+                self.refused += 1;
+            }
+        }
+    }
+
+    pub(super) fn has_impatient_clients(&self) -> bool {
+        let given_up_at = self
+            .congestion
+            .as_ref()
+            .and_then(|congestion| congestion.given_up_at);
+        given_up_at.is_some_and(|at| at.elapsed() < CALM_TIME)
+    }
+
+    /// Forgets the delay so far, because its cause is not the load.
+    pub(crate) fn excuse_delay(&mut self) {
+        self.congestion = None;
+    }
+
+    pub(crate) fn status(&self) -> QueueStatus {
+        let has_lasted = |congestion: &Congestion| {
+            congestion.last_seen >= congestion.began + REPORT_AFTER && !congestion.has_ended()
+        };
+        QueueStatus {
+            waiting: self.len() as u64,
+            delay_ms: self.delay().as_millis() as u64,
+            refused: self.refused,
+            congested: self.congestion.as_ref().is_some_and(has_lasted),
+        }
+    }
+
+    fn measure(&mut self, overload_after: Duration) {
+        self.congestion.take_if(|congestion| congestion.has_ended());
+        if self.delay() < HIGH_DELAY {
+            return;
+        }
+        let now = Instant::now();
+        let congestion = self.congestion.get_or_insert(Congestion {
+            began: now,
+            last_seen: now,
+            is_overload: false,
+            patience: None,
+            given_up_at: None,
+            excess_given_up: 0,
+            unused_turns: 0,
+        });
+        congestion.last_seen = now;
+        congestion.is_overload |= now >= congestion.began + overload_after
+            && self.waiters.len() >= self.overload_waiters_min;
+    }
+
+    fn is_door_closed(&self) -> bool {
+        let is_hopeless = |congestion: &Congestion| {
+            congestion.is_overload && congestion.excess_given_up >= OVERLOAD_WAITERS_MIN
+        };
+        // The median, so that one patient client does not close the door.
+        let has_waited = |waiter: &T| waiter.as_ref().arrived.elapsed() >= DOOR_DELAY;
+        self.congestion.as_ref().is_some_and(is_hopeless)
+            && self.len() >= self.overload_waiters_min
+            && self.waiters.get(self.len() / 2).is_some_and(has_waited)
+    }
+
+    /// In arrival order, every client of a long queue would give up just before its reply.
+    fn next_place(&self) -> usize {
+        let Some(Congestion {
+            patience: Some((patience, last_turn)),
+            unused_turns: 0,
+            ..
+        }) = self.congestion
+        else {
+            return 0;
+        };
+        if self.turns > last_turn || self.turns.is_multiple_of(TURNS_PER_ROUND) {
+            return 0;
+        }
+        let now = Instant::now();
+        // The rest of its patience is for its execution.
+        let late = self
+            .waiters
+            .partition_point(|waiter| waiter.as_ref().arrived + patience / 4 < now);
+        let mut places = (late..self.len()).chain((0..late).rev());
+        places
+            .find(|place| !self.waiters[*place].as_ref().is_closed())
+            .unwrap_or(0)
+    }
+}
+
+impl Congestion {
+    fn has_ended(&self) -> bool {
+        self.last_seen.elapsed() >= CALM_TIME
+    }
+
+    /// Learns from a client that has closed, and cancels its work under overload.
+    fn check_client(&mut self, ticket: &Ticket, turns: u64) {
+        if let Some(patience) = ticket.take_patience()
+            && patience >= PATIENCE_MIN
+        {
+            self.patience = Some((patience, turns + TURNS_PER_ROUND));
+            self.given_up_at = Some(Instant::now());
+            self.excess_given_up = (self.excess_given_up + 1).min(2 * OVERLOAD_WAITERS_MIN);
+        }
+        if self.is_overload
+            && ticket.is_closed()
+            && ticket.arrived.elapsed() >= HIGH_DELAY
+            && let Some(client) = &ticket.cancellation
+        {
+            client.cancel();
+        }
+    }
+}

@@ -1,0 +1,171 @@
+//! What reads ask of admission control to run on a worker.
+
+use std::pin::pin;
+use std::sync::Arc;
+
+use kvd_core::command::Flags;
+use tokio::time::timeout;
+
+use crate::admission::limits::{SLICE_TIME, WAKE_INTERVAL};
+use crate::admission::{Admission, Grant, Pool, Refused, Ticket, WorkClass};
+use crate::server::request::Request;
+
+/// A SCAN with a longer COUNT is as long as KEYS.
+const SHORT_COUNT_DIGITS: usize = 5;
+
+/// The right to execute reads on a worker.
+pub(crate) struct WorkerGrant {
+    /// Belongs to the job, which goes on when its client has left.
+    pub(super) running: Grant,
+    /// Only a query has a time slice.
+    pub(super) slice: Option<Grant>,
+}
+
+impl WorkerGrant {
+    pub(super) async fn take(
+        admission: &Admission,
+        ticket: &Ticket,
+        requests: &[Request],
+    ) -> Result<Self, Refused> {
+        let mut slice = None;
+        if ticket.class == WorkClass::Long && !requests.iter().any(needs_interpreter) {
+            slice = Some(admission.slices.take(ticket, 1).await?);
+        }
+        let running = pool_for(admission, requests).take(ticket, 1).await?;
+        Ok(WorkerGrant { running, slice })
+    }
+}
+
+/// Queries and scripts are long, because they may run for minutes on little data.
+pub(super) fn class_of(requests: &[Request]) -> WorkClass {
+    if requests
+        .iter()
+        .any(|request| request.spec.is_query() || needs_interpreter(request))
+    {
+        WorkClass::Long
+    } else {
+        WorkClass::Short
+    }
+}
+
+/// Waits for a query's `job`, and ends its slice in time. Under overload, a closed client's query is
+/// cancelled as if it were still waiting.
+pub(super) async fn spend_slice<T>(
+    slice: Grant,
+    ticket: &Ticket,
+    job: impl Future<Output = T>,
+) -> T {
+    let pool = slice.pool().clone();
+    let mut slice = Some(slice);
+    let mut job = pin!(job);
+    loop {
+        let interval = if slice.is_some() {
+            SLICE_TIME
+        } else {
+            WAKE_INTERVAL
+        };
+        if let Ok(result) = timeout(interval, job.as_mut()).await {
+            return result;
+        }
+        if ticket.is_closed() {
+            pool.report_closed(ticket);
+        }
+        // While clients give up, more queries at once would make each of them too late.
+        if slice.is_some() && !pool.has_impatient_clients() {
+            slice = None;
+        }
+    }
+}
+
+fn needs_interpreter(request: &Request) -> bool {
+    request.spec.has(Flags::INTERPRETED) && !request.spec.has(Flags::ALLOW_BUSY)
+}
+
+fn pool_for<'a>(admission: &'a Admission, requests: &[Request]) -> &'a Arc<Pool> {
+    let class = class_of(requests);
+    if requests.iter().any(needs_interpreter) {
+        &admission.interpreters
+    } else if class == WorkClass::Short && requests.iter().any(Request::scans_keys) {
+        admission.scans.of(class_of_scan(requests))
+    } else {
+        admission.workers.of(class)
+    }
+}
+
+/// Short if all requests are cheap, apart from one short scan.
+fn class_of_scan(requests: &[Request]) -> WorkClass {
+    let mut costly = requests.iter().filter(|request| request.is_costly_read());
+    if costly.next().is_none_or(is_short_scan) && costly.next().is_none() {
+        WorkClass::Short
+    } else {
+        WorkClass::Long
+    }
+}
+
+fn is_short_scan(request: &Request) -> bool {
+    let mut options = request
+        .args
+        .iter()
+        .zip(request.args.iter().skip(1))
+        .step_by(2);
+    let has_long_count = options.any(|(name, value)| {
+        name.eq_ignore_ascii_case(b"COUNT") && value.len() > SHORT_COUNT_DIGITS
+    });
+    request.scans_keys() && request.spec.name != "keys" && !has_long_count
+}
+
+#[cfg(test)]
+mod tests {
+    use std::future::pending;
+
+    use futures_util::FutureExt as _;
+    use kvd_core::command;
+    use kvd_core::keyspace::Db;
+
+    use super::*;
+    use crate::server::request::Args;
+
+    #[tokio::test(start_paused = true)]
+    async fn only_a_long_scan_waits_for_other_long_ones() {
+        let admission = Admission::new(usize::MAX);
+        let request = |line: &str| {
+            let args: Vec<_> = line.split(' ').map(str::as_bytes).collect();
+            Request {
+                spec: command::lookup(&args).unwrap(),
+                args: Args::copied(&args),
+                db: Db::FIRST,
+                level: 0,
+                grant: None,
+                is_tracked: false,
+            }
+        };
+        let grant = |lines: &str| {
+            let requests: Vec<_> = lines.split("; ").map(request).collect();
+            WorkerGrant::take(
+                &admission,
+                &Ticket::new(class_of(&requests), 0, None),
+                &requests,
+            )
+            .now_or_never()
+        };
+        let _running = [(); 2].map(|()| grant("KEYS *").unwrap());
+        for long in ["KEYS *", "SCAN 0 COUNT 100000", "SCAN 0; SUNION a b"] {
+            assert!(grant(long).is_none(), "{long}");
+        }
+        for short in ["SCAN 0", "GET a; SCAN 0 COUNT 10", "RANDOMKEY; RANDOMKEY"] {
+            assert!(grant(short).is_some(), "{short}");
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_query_waits_for_a_slow_one_but_only_for_its_slice() {
+        let slices = Pool::new(1);
+        let ticket = Ticket::new(WorkClass::Long, 0, None);
+        let slow = spend_slice(slices.try_take(1).unwrap(), &ticket, pending::<()>());
+        tokio::select! {
+            () = slow => unreachable!(),
+            next = slices.take(&ticket, 1) => assert!(next.is_ok()),
+        }
+        assert_eq!(ticket.arrived.elapsed(), SLICE_TIME);
+    }
+}

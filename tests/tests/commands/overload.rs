@@ -1,0 +1,321 @@
+//! More work than a node can do, from clients that time out, wait, or are stopped.
+
+use std::path::Path;
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::SeqCst;
+use std::thread;
+use std::time::Duration;
+
+use kvd::resp::Reply;
+use kvd_tests::{
+    Client, Node, StopAtEnd, alone, cluster, follower, leader, request, shared, until,
+};
+
+use super::heavy_writes::{assert_fits, repeated, small_node};
+use crate::dialogue::{Dialogue as _, shown};
+use crate::slow::delays::{HANG, delay, delayable, release};
+
+const CLIENTS: usize = 200;
+const SLOW_SCRIPT: &str = "for n = 1, 1e7 do end return redis.call('INCR', 'n')";
+
+/// An item of a field of INFO; 0 if it is absent.
+fn item(node: &Node, field: &str, name: &str) -> f64 {
+    let items = node.info(field).unwrap_or_default();
+    let value = items
+        .split(',')
+        .find_map(|item| item.strip_prefix(name)?.strip_prefix('='));
+    value.map_or(0.0, |value| value.parse().unwrap())
+}
+
+fn number(client: &mut Client, command: &str) -> usize {
+    shown(&client.run(command)).parse().unwrap()
+}
+
+fn status(node: &Node) -> String {
+    String::from_utf8(kvd_tests::kvd(&["status", "--addr", &node.addr()]).stdout).unwrap()
+}
+
+/// Clients send `command`, time out and reconnect, until many have been refused. Afterwards the node
+/// must drop their backlog instead of executing it.
+fn storm(node: &Node, command: &[&str], meanwhile: impl FnOnce()) {
+    let bytes = request(command);
+    let stat = |name| {
+        item(
+            node,
+            &format!("cmdstat_{}", command[0].to_lowercase()),
+            name,
+        ) as usize
+    };
+    let is_over = AtomicBool::new(false);
+    let impatient = || {
+        let mut client = node.client();
+        while !is_over.load(SeqCst) {
+            client.set_patience(Duration::from_secs(1));
+            if client
+                .send_raw(&bytes)
+                .and_then(|()| client.receive())
+                .is_err()
+            {
+                client = node.client();
+            }
+        }
+    };
+    thread::scope(|scope| {
+        let _stop = StopAtEnd(&is_over);
+        for _ in 0..CLIENTS {
+            scope.spawn(impatient);
+        }
+        until("the status names the overload", || {
+            status(node).contains("is overloaded: its queue for")
+        });
+        meanwhile();
+        until("closed connections are refused", || {
+            stat("failed_calls") > CLIENTS
+        });
+    });
+    let executed = || stat("calls").saturating_sub(stat("failed_calls"));
+    let before = executed();
+    until("the closed connections have ended", || {
+        node.info_number("connected_clients") == 1
+    });
+    assert!(executed() < before + CLIENTS);
+    assert!(!node.client().call(command).is_error());
+    until("the status is healthy", || status(node).contains("Healthy"));
+}
+
+fn light_client_is_served(node: &Node) {
+    let mut light = node.client();
+    for n in 1..=3 {
+        light.asks("INCR light", &n.to_string());
+        light.asks("GET light", &n.to_string());
+    }
+}
+
+/// Counts the runs of [`SLOW_SCRIPT`] between the writes of a light client.
+fn light_writer_waits_for_about_one_script(node: &Node) {
+    let mut light = node.client();
+    for write in ["INCRBY n 0", "EVAL return(redis.call('INCRBY','n',0)) 0"] {
+        let first = number(&mut light, write);
+        let last = (0..6).map(|_| number(&mut light, write)).max().unwrap();
+        assert!(last - first <= 12, "{write}: {} scripts", last - first);
+    }
+}
+
+#[test]
+fn a_storm_of_set_operations_ends_with_its_clients() {
+    let _alone = alone();
+    let temp = tempfile::tempdir().unwrap();
+    let node = small_node(temp.path());
+    let members: String = (0..20_000).map(|n| format!(" member:{n}")).collect();
+    node.client().run(&format!("SADD set{members}"));
+    storm(&node, &["SUNIONSTORE", "union", "set"], || {
+        light_client_is_served(&node)
+    });
+    assert!(item(&node, "queuestat_writes", "refused") > 0.0);
+    assert_fits(&node, "SUNIONSTORE");
+}
+
+#[test]
+fn a_storm_of_large_values_fits_the_container() {
+    let _alone = alone();
+    let temp = tempfile::tempdir().unwrap();
+    let mut node =
+        delayable(Node::new(temp.path(), "node0", "redb")).with(&["--maxmemory", "128mb"]);
+    node.start();
+    // A quick machine would keep up.
+    delay(&node, "sync", Duration::from_millis(20), "groups/0/log");
+    storm(&node, &["SET", "large", &"x".repeat(1_000_000)], || {
+        light_client_is_served(&node)
+    });
+    assert_fits(&node, "SET");
+}
+
+#[test]
+fn a_storm_of_scripts_lets_light_writers_pass_on_any_member() {
+    let _alone = alone();
+    let temp = tempfile::tempdir().unwrap();
+    let nodes = cluster(temp.path(), &["redb", "redb"]);
+    for stormed in [&nodes[leader(&nodes)], follower(&nodes)] {
+        storm(stormed, &["EVAL", SLOW_SCRIPT, "0"], || {
+            nodes
+                .iter()
+                .for_each(light_writer_waits_for_about_one_script)
+        });
+    }
+}
+
+#[test]
+fn a_kill_cancels_a_queued_write_but_a_close_does_not() {
+    let _shared = shared();
+    let temp = tempfile::tempdir().unwrap();
+    let nodes = kvd_tests::cluster_with(
+        temp.path(),
+        &["redb", "redb"],
+        &["--busy-reply-threshold", "100000"],
+    );
+    let leading = &nodes[leader(&nodes)];
+    for (round, node) in nodes.iter().enumerate() {
+        let mut monitor = leading.client();
+        monitor.asks("MONITOR", "OK");
+        let mut slow = leading.client();
+        slow.send(&["EVAL", "redis.call('INCR', 'slow') while true do end", "0"])
+            .unwrap();
+        while !shown(&monitor.receive().unwrap()).contains("lua]") {}
+        let mut killed = node.client();
+        let id = number(&mut killed, "CLIENT ID");
+        killed.say("INCR killed");
+        node.client().say("INCR closed");
+        let waiting = || item(leading, "queuestat_writes", "waiting");
+        until("both writes wait", || waiting() >= 2.0);
+        node.client().asks(&format!("CLIENT KILL ID {id}"), "1");
+        until("one is refused", || {
+            item(leading, "queuestat_writes", "refused") as usize == round + 1
+        });
+        leading.client().asks("SCRIPT KILL", "OK");
+        assert!(killed.receive().is_err());
+        node.client().asks(
+            "INCRBY closed 0; GET killed",
+            &format!("{}; nil", round + 1),
+        );
+    }
+}
+
+/// The increments of `n` in [`deferred_pipeline`]. They fit into one batch.
+const PIPELINED: usize = 400;
+
+/// Begins a pipeline that takes hundreds of slow entries. Returns the node, the client and its id.
+fn deferred_pipeline(root: &Path) -> (Node, Client, usize) {
+    let mut node = delayable(Node::new(root, "node0", "redb"));
+    node.start();
+    let mut client = node.client();
+    client.call(&["SET", "big", &"x".repeat(4 << 20)]);
+    delay(&node, "sync", Duration::from_millis(50), "groups/0/log");
+    let id = number(&mut client, "CLIENT ID");
+    client.say(&repeated(PIPELINED, |_| {
+        "COPY big copy REPLACE; INCR n".into()
+    }));
+    until("the pipeline has begun", || {
+        number(&mut node.client(), "EXISTS n") == 1
+    });
+    (node, client, id)
+}
+
+#[test]
+fn a_pause_or_a_kill_stops_a_deferred_pipeline_after_the_part_in_flight() {
+    let _shared = shared();
+    let temp = tempfile::tempdir().unwrap();
+    let (node, _client, id) = deferred_pipeline(temp.path());
+    let mut admin = node.client();
+    admin.asks("CLIENT PAUSE 100000 WRITE", "OK");
+    let paused_at = number(&mut admin, "GET n");
+    until("the client is paused", || {
+        node.info_number("blocked_clients") == 1
+    });
+    assert!(number(&mut admin, "GET n") <= paused_at + 4);
+    admin.asks("CLIENT UNPAUSE", "OK");
+    until("it goes on", || number(&mut admin, "GET n") > paused_at + 4);
+    admin.asks(&format!("CLIENT KILL ID {id}"), "1");
+    let killed_at = number(&mut admin, "GET n");
+    until("its connection has ended", || {
+        shown(&admin.run(&format!("CLIENT LIST ID {id}"))).is_empty()
+    });
+    assert!(number(&mut admin, "GET n") <= killed_at + 4);
+}
+
+#[test]
+fn the_rest_of_a_pipeline_is_told_to_retry_when_the_node_stops() {
+    let _shared = shared();
+    let temp = tempfile::tempdir().unwrap();
+    let (mut node, mut client, _) = deferred_pipeline(temp.path());
+    assert_eq!(node.terminate(), Some(0));
+    let replies: Vec<_> = (0..2 * PIPELINED)
+        .map(|_| shown(&client.receive().unwrap()))
+        .collect();
+    let executed = replies
+        .iter()
+        .take_while(|reply| !reply.starts_with('-'))
+        .count();
+    assert!(
+        replies[executed..]
+            .iter()
+            .all(|reply| reply == "-CLUSTERDOWN"),
+        "{replies:?}"
+    );
+    assert!(executed < replies.len());
+    node.start();
+    assert_eq!(number(&mut node.client(), "GET n"), executed / 2);
+}
+
+/// Longer than the deadline of an entry that is not committed.
+const BEYOND_DEADLINE_SECONDS: f64 = 11.0;
+
+fn node_with_tiny_table(root: &Path) -> Node {
+    let flags = [
+        "--maxmemory",
+        "1mb",
+        "--backend-opt",
+        "cache_size=1MiB",
+        "--hold",
+        "500",
+    ];
+    let mut node = delayable(Node::new(root, "node0", "redb")).with(&flags);
+    node.start();
+    node
+}
+
+#[test]
+fn pops_wait_for_a_compaction_outside_the_log_and_lose_no_job() {
+    const JOBS: usize = 300;
+    let _shared = shared();
+    let temp = tempfile::tempdir().unwrap();
+    let node = node_with_tiny_table(temp.path());
+    let job = |n| format!("{n}{}", "x".repeat(30_000));
+    let mut worker = node.client();
+    for n in 0..JOBS {
+        worker.run(&format!("LPUSH jobs {}", job(n)));
+    }
+    delay(&node, "write", HANG, "groups/0/engine/gen-");
+    let mut operator = node.client();
+    operator.say("COMPACT");
+    thread::scope(|scope| {
+        scope.spawn(|| {
+            for n in 0..JOBS {
+                worker.asks("RPOPLPUSH jobs taken", &job(n));
+            }
+        });
+        until("a pop has waited long", || {
+            item(&node, "queuestat_writes", "delay_seconds") > BEYOND_DEADLINE_SECONDS
+        });
+        assert_eq!(
+            node.info_number("raft_last_log_index"),
+            node.info_number("raft_applied_index")
+        );
+        release(&node);
+    });
+}
+
+#[test]
+fn a_committed_write_gets_its_reply_however_long_its_apply_takes() {
+    let _shared = shared();
+    let temp = tempfile::tempdir().unwrap();
+    let node = node_with_tiny_table(temp.path());
+    let value = "x".repeat(4 << 20);
+    let mut client = node.client();
+    client.call(&["SET", "cold", &value]);
+    until("the engine has it", || {
+        node.info_number("backend_durable_behind") == 0
+    });
+    delay(&node, "read", HANG, "groups/0/engine");
+    client.say("GETDEL cold");
+    node.await_log("the disk hangs");
+    until("the hang has lasted", || {
+        let seconds: f64 = node
+            .info("raft_disk_hang_seconds")
+            .unwrap()
+            .parse()
+            .unwrap();
+        seconds > BEYOND_DEADLINE_SECONDS + 3.0
+    });
+    release(&node);
+    assert!(client.receive().unwrap() == Reply::bulk(value));
+}
