@@ -23,12 +23,14 @@ pub(super) const CALM_TIME: Duration = Duration::from_secs(1);
 pub(super) const REPORT_AFTER: Duration = Duration::from_secs(2);
 /// A queue is overloaded if work still arrives after its delay has been high for this long.
 pub(super) const OVERLOAD_AFTER: Duration = Duration::from_secs(5);
-/// A single burst gets this long to drain before it counts as overload.
+/// Without further arrivals, a queue whose clients have timed out gets this long to drain.
 pub(super) const BURST_TIME: Duration = Duration::from_secs(8);
 /// Fewer waiters are no overload, however long they wait: refusing them would relieve nothing.
 pub(super) const OVERLOAD_WAITERS_MIN: usize = 16;
 /// The number for short writes is higher, because one entry takes many of them.
 pub(crate) const OVERLOAD_SHORT_WRITES_MIN: usize = 256;
+/// With this many times the least waiters, overload begins at [`REPORT_AFTER`]. Each holds memory.
+pub(super) const CROWD_FACTOR: usize = 32;
 /// With this delay, a queue that most clients give up on refuses new work.
 pub(super) const DOOR_DELAY: Duration = Duration::from_secs(10);
 /// While clients give up, the oldest waiter still gets one of this many turns.
@@ -46,12 +48,21 @@ pub(crate) const ARRIVED_BYTES_MIN: usize = 8 * KIB;
 pub(crate) const LARGE_BYTES: usize = 256 * KIB;
 /// A pipeline is cut into batches of this size. A batch is in memory twice while it is proposed.
 pub(crate) const BATCH_BYTES_MAX: usize = MIB;
-/// A sender loses its grant when the node has waited this long for its bytes.
-pub(crate) const SENDER_TIME: Duration = Duration::from_millis(100);
-/// Connections read ahead only while their pool holds less. More fill the entries without it.
+/// When the node has waited this long for a sender, its bytes move to the pool of slow senders.
+pub(crate) const SENDER_TIME: Duration = Duration::from_millis(10);
+/// If that pool is full, the sender keeps its grant for this long. It then has only its own limits,
+/// because stalled clients must not stop the others.
+pub(crate) const SENDER_TIME_MAX: Duration = Duration::from_millis(250);
+/// Enough for the largest value or transaction that the default settings allow.
+const SLOW_SENDER_POOL_MIN: usize = 66 * MIB;
+/// A close can lie behind this much input, in the buffers of both kernels.
+pub(crate) const CLOSE_SEARCH_BYTES: usize = 8 * MIB;
+pub(super) const CLOSE_SEARCH_POOL: usize = 4 * CLOSE_SEARCH_BYTES;
+/// Connections read ahead only while their pool holds less. Many connections fill the entries anyway.
 pub(super) const READ_AHEAD_BYTES_MAX: usize = 8 * BATCH_BYTES_MAX;
-/// The least pool keeps the log busy. One beyond the largest would only lengthen the next queue.
+/// A smaller pool would leave the log idle.
 const REQUEST_POOL_MIN: usize = 8 * MIB;
+/// A larger pool would only lengthen the proposer's queue.
 const REQUEST_POOL_MAX: usize = 32 * MIB;
 /// One huge request is read while another commits.
 pub(super) const REQUEST_OVERDRAFTS: usize = 2;
@@ -64,7 +75,7 @@ pub(crate) const OWN_READ_BYTES: usize = MIB;
 pub(crate) const READ_POOL_PART: usize = 16;
 /// A small budget takes the excess from what its plan keeps for the process.
 const READ_POOL_MIN: usize = 24 * MIB;
-/// For each class. Such a read may take hundreds of MiB.
+/// For each class. An oversized read may take hundreds of MiB.
 pub(super) const READ_OVERDRAFTS: usize = 1;
 /// For short and long reads. Together they leave half of the runtime's 512 blocking threads.
 pub(super) const WORKERS: [usize; 2] = [128, 128];
@@ -72,7 +83,10 @@ pub(super) const WORKERS: [usize; 2] = [128, 128];
 pub(super) const SCANS: [usize; 2] = [4, 2];
 /// Read-only scripts that run at once. Each has its own memory limit.
 pub(crate) const INTERPRETERS: usize = 4;
-/// Queries get time slices, because more threads than cores only cost memory. A query that runs for
+/// A command's reads count as long after one has taken this time, until one takes `SHORT_READ_TIME`.
+pub(crate) const LONG_READ_TIME: Duration = Duration::from_millis(100);
+pub(crate) const SHORT_READ_TIME: Duration = Duration::from_millis(1);
+/// Long reads get time slices, because more threads than cores only cost memory. One that runs for
 /// longer than this lets the next one start.
 pub(crate) const SLICE_TIME: Duration = Duration::from_millis(20);
 pub(super) const SLICES_PER_IO_THREAD: usize = 2;
@@ -99,8 +113,9 @@ const _: () = {
     assert!(REVIEW_INTERVAL.as_millis() <= WAKE_INTERVAL.as_millis());
     // A queue with waiters is reviewed before it could count as calm.
     assert!(WAKE_INTERVAL.as_millis() < CALM_TIME.as_millis());
-    // Neither a stalled sender nor the pacing of long writes makes a delay high.
-    assert!(SENDER_TIME.as_millis() < HIGH_DELAY.as_millis());
+    // Neither one stalled sender nor the pacing of long writes makes a delay high.
+    assert!(SENDER_TIME.as_millis() < SENDER_TIME_MAX.as_millis());
+    assert!(SENDER_TIME_MAX.as_millis() < HIGH_DELAY.as_millis());
     assert!(LONG_WRITES_IN_FLIGHT.as_millis() < HIGH_DELAY.as_millis());
     assert!(LONG_WRITE_TIME.as_millis() < LONG_WRITES_IN_FLIGHT.as_millis());
     // The status warns first. Closed connections are refused next, and open ones last.
@@ -127,6 +142,7 @@ pub(super) const fn largest_grant(pool_bytes: usize) -> usize {
 pub(super) struct PoolSizes {
     /// For each class.
     pub(super) requests: usize,
+    pub(super) slow_senders: usize,
     /// For each class.
     pub(super) reads: usize,
     pub(super) replies: usize,
@@ -139,6 +155,7 @@ impl PoolSizes {
     pub(super) fn of(budget_bytes: usize) -> Self {
         PoolSizes {
             requests: (budget_bytes / 16).clamp(REQUEST_POOL_MIN, REQUEST_POOL_MAX),
+            slow_senders: (budget_bytes / 8).max(SLOW_SENDER_POOL_MIN),
             reads: (budget_bytes / READ_POOL_PART / 2).max(READ_POOL_MIN.min(budget_bytes / 4)),
             replies: budget_bytes / 16,
             replies_without_spool: budget_bytes / 2,

@@ -30,11 +30,17 @@ pub(crate) use self::ticket::{Cancellation, Ticket, WorkClass};
 
 /// The resources that a node's clients share.
 pub struct Admission {
-    /// Large requests, from before they are read until they are applied.
+    /// Large writes, from before they are read until they are applied.
     pub(crate) requests: MemoryPools,
+    /// Other large requests, while they are read. They must not wait for the log.
+    pub(crate) unlogged_requests: MemoryPools,
+    /// The requests of slow senders and open transactions. Nothing queues for it.
+    pub(crate) slow_senders: Arc<Pool>,
+    /// Input that is read to find out whether a waiting client has closed. No work depends on it.
+    pub(crate) close_searches: Arc<Pool>,
     /// What running reads hold.
     pub(crate) reads: MemoryPools,
-    /// The time slices of queries.
+    /// The time slices of long reads.
     pub(crate) slices: Arc<Pool>,
     /// A read on a worker has a grant of these, or else of `scans` or `interpreters`.
     pub(crate) workers: ClassPools,
@@ -60,6 +66,9 @@ impl Admission {
     pub(crate) fn new(budget_bytes: usize) -> Arc<Self> {
         let admission = Admission {
             requests: MemoryPools::new(limits::REQUEST_OVERDRAFTS),
+            unlogged_requests: MemoryPools::new(limits::REQUEST_OVERDRAFTS),
+            slow_senders: Arc::default(),
+            close_searches: Pool::new(limits::CLOSE_SEARCH_POOL),
             reads: MemoryPools::new(limits::READ_OVERDRAFTS),
             slices: Pool::new(limits::SLICES_MIN),
             workers: ClassPools::new(limits::WORKERS),
@@ -85,6 +94,8 @@ impl Admission {
         let sizes = PoolSizes::of(bytes);
         self.budget_bytes.store(bytes, Relaxed);
         self.requests.set_capacity(sizes.requests);
+        self.unlogged_requests.set_capacity(sizes.requests);
+        self.slow_senders.set_capacity(sizes.slow_senders);
         self.reads.set_capacity(sizes.reads);
         self.replies.set_capacity(sizes.replies);
         self.pushes.set_capacity(sizes.pushes);
@@ -93,6 +104,14 @@ impl Admission {
     pub(crate) fn set_io_threads(&self, threads: usize) {
         self.slices
             .set_capacity(limits::SLICES_MIN.max(limits::SLICES_PER_IO_THREAD * threads));
+    }
+
+    /// The memory of large requests, without the overdrafts.
+    pub(crate) fn request_bytes(&self) -> usize {
+        self.requests.used_bytes()
+            + self.unlogged_requests.used_bytes()
+            + self.slow_senders.used()
+            + self.close_searches.used()
     }
 
     /// Memory for reading the next batch during a proposal.
@@ -115,9 +134,14 @@ impl Admission {
     pub(crate) fn queues(&self) -> [(&'static str, QueueStatus); 7] {
         let writes = *self.writes.locked();
         [
-            ("request_memory", self.requests.status()),
+            (
+                "request_memory",
+                self.requests
+                    .status()
+                    .merge(self.unlogged_requests.status()),
+            ),
             ("read_memory", self.reads.status()),
-            ("queries", self.slices.status()),
+            ("long_reads", self.slices.status()),
             ("workers", self.workers.status()),
             ("scans", self.scans.status()),
             ("read_scripts", self.interpreters.status()),

@@ -204,8 +204,15 @@ impl Grant {
         &self.pool
     }
 
+    /// Gives back what exceeds `amount`.
+    pub(crate) fn shrink(&mut self, amount: usize) {
+        let excess = self.amount.saturating_sub(amount);
+        self.amount -= excess;
+        self.pool.release(excess);
+    }
+
     /// Returns whether it now has `amount`.
-    pub(super) fn try_grow(&mut self, amount: usize) -> bool {
+    pub(crate) fn try_grow(&mut self, amount: usize) -> bool {
         let Some(mut more) = self.pool.try_take(amount.saturating_sub(self.amount)) else {
             return false;
         };

@@ -16,8 +16,8 @@ use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
 use super::limits::{
-    BURST_TIME, CALM_TIME, DOOR_DELAY, HIGH_DELAY, OVERLOAD_AFTER, OVERLOAD_WAITERS_MIN,
-    PATIENCE_MIN, REPORT_AFTER, TURNS_PER_ROUND, WATCH_AFTER,
+    BURST_TIME, CALM_TIME, CROWD_FACTOR, DOOR_DELAY, HIGH_DELAY, OVERLOAD_AFTER,
+    OVERLOAD_WAITERS_MIN, PATIENCE_MIN, REPORT_AFTER, TURNS_PER_ROUND, WATCH_AFTER,
 };
 use super::ticket::Ticket;
 
@@ -116,7 +116,12 @@ impl<T: AsRef<Ticket>> WaitQueue<T> {
     pub(crate) fn push(&mut self, waiter: T) -> Option<T> {
         let ticket = waiter.as_ref();
         if self.congestion.is_some() {
-            self.measure(OVERLOAD_AFTER);
+            let is_crowded = self.len() >= CROWD_FACTOR * self.overload_waiters_min;
+            self.measure(if is_crowded {
+                REPORT_AFTER
+            } else {
+                OVERLOAD_AFTER
+            });
         }
         if ticket.is_cancelled() || ticket.cancellation.is_some() && self.is_door_closed() {
             self.refused += 1;
@@ -175,7 +180,7 @@ impl<T: AsRef<Ticket>> WaitQueue<T> {
 
     /// Measures the delay, and removes the waiters that are refused. It must be called regularly.
     pub(crate) fn review(&mut self) -> Vec<T> {
-        self.measure(BURST_TIME);
+        self.measure_without_arrival();
         let now = Instant::now();
         let turns = self.turns;
         let mut congestion = self.congestion.take();
@@ -196,7 +201,7 @@ impl<T: AsRef<Ticket>> WaitQueue<T> {
 
     /// Applies the rules for a closed connection to work that has had its turn.
     pub(super) fn review_served(&mut self, ticket: &Ticket) {
-        self.measure(BURST_TIME);
+        self.measure_without_arrival();
         if let Some(congestion) = &mut self.congestion
             && !ticket.is_cancelled()
         {
@@ -233,6 +238,20 @@ impl<T: AsRef<Ticket>> WaitQueue<T> {
         }
     }
 
+    /// A single burst from clients that write and close is served, however long it takes.
+    fn measure_without_arrival(&mut self) {
+        let patience = self
+            .congestion
+            .as_ref()
+            .and_then(|congestion| congestion.patience);
+        let have_timed_out = patience.is_some_and(|(time, _)| time >= HIGH_DELAY / 2);
+        self.measure(if have_timed_out {
+            BURST_TIME
+        } else {
+            Duration::MAX
+        });
+    }
+
     fn measure(&mut self, overload_after: Duration) {
         self.congestion.take_if(|congestion| congestion.has_ended());
         if self.delay() < HIGH_DELAY {
@@ -249,7 +268,7 @@ impl<T: AsRef<Ticket>> WaitQueue<T> {
             unused_turns: 0,
         });
         congestion.last_seen = now;
-        congestion.is_overload |= now >= congestion.began + overload_after
+        congestion.is_overload |= now - congestion.began >= overload_after
             && self.waiters.len() >= self.overload_waiters_min;
     }
 

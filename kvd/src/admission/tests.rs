@@ -176,15 +176,18 @@ async fn patient_clients_are_served_whatever_the_delay() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_burst_of_clients_that_write_and_close_is_served_unless_it_lasts() {
+async fn a_burst_is_served_if_its_clients_write_and_close_but_not_if_they_time_out() {
     assert_eq!(
-        count(&load(70, Duration::ZERO, Duration::ZERO).await, &Fate::Late),
-        70
+        count(
+            &load(150, Duration::ZERO, Duration::ZERO).await,
+            &Fate::Late
+        ),
+        150
     );
     let began = Instant::now();
     assert!(
         count(
-            &load(300, Duration::ZERO, Duration::ZERO).await,
+            &load(300, Duration::ZERO, SECOND).await,
             &Fate::RefusedClosed
         ) > 200
     );

@@ -67,7 +67,7 @@ impl Ticket {
     pub(crate) fn is_closed(&self) -> bool {
         self.cancellation
             .as_ref()
-            .is_some_and(|client| client.closed_at.get().is_some())
+            .is_some_and(|client| client.is_closed())
     }
 
     /// Asks the connection to watch for its client's close.
@@ -112,9 +112,20 @@ impl Cancellation {
         self.closed_at.get_or_init(Instant::now);
     }
 
-    /// Refuses the client's waiting work and all its later work, so that its writes have no gap.
+    pub(crate) fn is_closed(&self) -> bool {
+        self.closed_at.get().is_some()
+    }
+
+    /// Refuses the client's waiting work and its later work, so that its writes have no gap.
     pub(crate) fn cancel(&self) {
         self.is_cancelled.store(true, SeqCst);
+    }
+
+    /// Admits the work of a client again, unless it has closed.
+    pub(crate) fn resume(&self) {
+        if self.is_cancelled() && !self.is_closed() {
+            self.is_cancelled.store(false, SeqCst);
+        }
     }
 
     pub(crate) fn is_cancelled(&self) -> bool {

@@ -55,6 +55,8 @@ pub enum BatchError {
     DiskFull(Reply),
     /// A slow script is running.
     Busy(Reply),
+    /// Admission control has refused it.
+    Overloaded,
     /// Any other error. Its prefix says whether the batch may have been executed.
     Other(Reply),
 }
@@ -162,6 +164,7 @@ impl BatchError {
         match self {
             BatchError::Aborted => Reply::NullArray,
             BatchError::Misplaced => try_again(),
+            BatchError::Overloaded => outcome::overloaded(),
             BatchError::UserChanged => outcome::user_changed(),
             BatchError::DiskFull(reply) | BatchError::Busy(reply) | BatchError::Other(reply) => {
                 reply
@@ -177,6 +180,7 @@ impl From<Reply> for BatchError {
             Some("MISCONF") => BatchError::DiskFull(error),
             Some("BUSY") => BatchError::Busy(error),
             _ if error == outcome::user_changed() => BatchError::UserChanged,
+            _ if error == outcome::overloaded() => BatchError::Overloaded,
             _ if is_misplaced(&error) => BatchError::Misplaced,
             _ => BatchError::Other(error),
         }

@@ -14,7 +14,6 @@ use super::proposed::{BatchError, Extent, Proposed};
 use super::request::Request;
 use super::session::{Session, Watched};
 use crate::admission::WorkClass;
-use crate::outcome;
 use crate::raft::apply::scripts::rehearsal::has_scripts;
 use crate::raft::entry::{Group, GroupBuilder, Rule};
 use crate::raft::steps::{StepMark, StepMarks};
@@ -74,7 +73,7 @@ impl Writer {
         waited: Duration,
     ) -> Result<(Extent, Vec<Reply>), BatchError> {
         if session.entry.cancellation.is_cancelled() {
-            return Err(outcome::overloaded().into());
+            return Err(BatchError::Overloaded);
         }
         let (mut group, selects) = encode(logged, watched, division);
         // The first request was allowed by the oldest version of the user.

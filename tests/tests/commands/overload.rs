@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use kvd::resp::Reply;
 use kvd_tests::{
-    Client, Node, StopAtEnd, alone, cluster, follower, leader, request, shared, until,
+    Client, Node, StopAtEnd, alone, cluster, cluster_with, follower, leader, request, shared, until,
 };
 
 use super::heavy_writes::{assert_fits, repeated, small_node};
@@ -35,10 +35,11 @@ fn status(node: &Node) -> String {
     String::from_utf8(kvd_tests::kvd(&["status", "--addr", &node.addr()]).stdout).unwrap()
 }
 
-/// Clients send `command`, time out and reconnect, until many have been refused. Afterwards the node
+/// Clients send `command` and further `writes`, time out and reconnect, until many have been refused. Afterwards the node
 /// must drop their backlog instead of executing it.
-fn storm(node: &Node, command: &[&str], meanwhile: impl FnOnce()) {
-    let bytes = request(command);
+fn storm(node: &Node, command: &[&str], writes: usize, meanwhile: impl FnOnce()) {
+    let further = request(&["MSET", "further", &"x".repeat(500_000)]);
+    let bytes = [request(command), further.repeat(writes)].concat();
     let stat = |name| {
         item(
             node,
@@ -53,7 +54,7 @@ fn storm(node: &Node, command: &[&str], meanwhile: impl FnOnce()) {
             client.set_patience(Duration::from_secs(1));
             if client
                 .send_raw(&bytes)
-                .and_then(|()| client.receive())
+                .and_then(|()| (0..=writes).try_for_each(|_| client.receive().map(drop)))
                 .is_err()
             {
                 client = node.client();
@@ -108,7 +109,7 @@ fn a_storm_of_set_operations_ends_with_its_clients() {
     let node = small_node(temp.path());
     let members: String = (0..20_000).map(|n| format!(" member:{n}")).collect();
     node.client().run(&format!("SADD set{members}"));
-    storm(&node, &["SUNIONSTORE", "union", "set"], || {
+    storm(&node, &["SUNIONSTORE", "union", "set"], 0, || {
         light_client_is_served(&node)
     });
     assert!(item(&node, "queuestat_writes", "refused") > 0.0);
@@ -124,9 +125,16 @@ fn a_storm_of_large_values_fits_the_container() {
     node.start();
     // A quick machine would keep up.
     delay(&node, "sync", Duration::from_millis(20), "groups/0/log");
-    storm(&node, &["SET", "large", &"x".repeat(1_000_000)], || {
-        light_client_is_served(&node)
-    });
+    for writes in [0, 1] {
+        node.client()
+            .asks("CONFIG RESETSTAT; SET light 0", "OK; OK");
+        storm(
+            &node,
+            &["SET", "large", &"x".repeat(1_000_000)],
+            writes,
+            || light_client_is_served(&node),
+        );
+    }
     assert_fits(&node, "SET");
 }
 
@@ -136,7 +144,7 @@ fn a_storm_of_scripts_lets_light_writers_pass_on_any_member() {
     let temp = tempfile::tempdir().unwrap();
     let nodes = cluster(temp.path(), &["redb", "redb"]);
     for stormed in [&nodes[leader(&nodes)], follower(&nodes)] {
-        storm(stormed, &["EVAL", SLOW_SCRIPT, "0"], || {
+        storm(stormed, &["EVAL", SLOW_SCRIPT, "0"], 0, || {
             nodes
                 .iter()
                 .for_each(light_writer_waits_for_about_one_script)
@@ -145,22 +153,93 @@ fn a_storm_of_scripts_lets_light_writers_pass_on_any_member() {
 }
 
 #[test]
+fn a_storm_of_costly_reads_lets_other_reads_pass() {
+    let _alone = alone();
+    let temp = tempfile::tempdir().unwrap();
+    let node = small_node(temp.path());
+    let members: String = (0..5000).map(|n| format!(" member:{n}")).collect();
+    node.client().run(&format!("SADD set{members}"));
+    storm(&node, &["SINTERCARD", "2", "set", "set"], 0, || {
+        node.client().asks("SUNION a b", "[]")
+    });
+    assert!(item(&node, "queuestat_long_reads", "refused") > 0.0);
+}
+
+const NEVER_BUSY: [&str; 2] = ["--busy-reply-threshold", "100000"];
+
+/// Holds up all writes until SCRIPT KILL.
+fn endless_script(node: &Node) -> Client {
+    let mut monitor = node.client();
+    monitor.asks("MONITOR", "OK");
+    let mut slow = node.client();
+    slow.send(&["EVAL", "redis.call('INCR', 'slow') while true do end", "0"])
+        .unwrap();
+    while !shown(&monitor.receive().unwrap()).contains("lua]") {}
+    slow
+}
+
+fn kill_script(node: &Node) {
+    until("the script is killed", || {
+        node.client().call(&["SCRIPT", "KILL"]) == Reply::Ok
+    });
+}
+
+#[test]
+fn large_reads_and_messages_pass_large_writes_that_wait() {
+    let _shared = shared();
+    let temp = tempfile::tempdir().unwrap();
+    let node = &cluster_with(
+        temp.path(),
+        &["redb"],
+        &[NEVER_BUSY, ["--maxmemory", "128mb"]].concat(),
+    )[0];
+    let _slow = endless_script(node);
+    let value = "x".repeat(1_000_000);
+    thread::scope(|scope| {
+        for _ in 0..12 {
+            scope.spawn(|| assert_eq!(node.client().call(&["SET", "k", &value]), Reply::Ok));
+        }
+        until("the pool is full", || {
+            item(node, "queuestat_request_memory", "waiting") > 0.0
+        });
+        assert_eq!(node.client().call(&["PUBLISH", "c", &value]), Reply::Int(0));
+        let exists = [vec!["EXISTS"], vec![&value[..1000]; 1000]].concat();
+        assert_eq!(node.client().call(&exists), Reply::Int(0));
+        kill_script(node);
+    });
+}
+
+#[test]
+fn a_pause_takes_a_queued_write_back_until_its_end() {
+    let _shared = shared();
+    let temp = tempfile::tempdir().unwrap();
+    let nodes = cluster_with(temp.path(), &["redb", "redb"], &NEVER_BUSY);
+    let leading = &nodes[leader(&nodes)];
+    for (round, node) in nodes.iter().enumerate() {
+        let _slow = endless_script(leading);
+        let mut writer = node.client();
+        writer.say("INCR n");
+        until("the write waits", || {
+            item(leading, "queuestat_writes", "waiting") > 0.0
+        });
+        node.client().asks("CLIENT PAUSE 100000 WRITE", "OK");
+        until("the writer is paused", || {
+            node.info_number("blocked_clients") == 1
+        });
+        kill_script(leading);
+        node.client().asks("CLIENT UNPAUSE", "OK");
+        writer.hears(&(round + 1).to_string());
+    }
+}
+
+#[test]
 fn a_kill_cancels_a_queued_write_but_a_close_does_not() {
     let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
-    let nodes = kvd_tests::cluster_with(
-        temp.path(),
-        &["redb", "redb"],
-        &["--busy-reply-threshold", "100000"],
-    );
+    let nodes = cluster_with(temp.path(), &["redb", "redb"], &NEVER_BUSY);
     let leading = &nodes[leader(&nodes)];
     for (round, node) in nodes.iter().enumerate() {
-        let mut monitor = leading.client();
-        monitor.asks("MONITOR", "OK");
-        let mut slow = leading.client();
-        slow.send(&["EVAL", "redis.call('INCR', 'slow') while true do end", "0"])
-            .unwrap();
-        while !shown(&monitor.receive().unwrap()).contains("lua]") {}
+        let _slow = endless_script(leading);
         let mut killed = node.client();
         let id = number(&mut killed, "CLIENT ID");
         killed.say("INCR killed");
@@ -171,7 +250,7 @@ fn a_kill_cancels_a_queued_write_but_a_close_does_not() {
         until("one is refused", || {
             item(leading, "queuestat_writes", "refused") as usize == round + 1
         });
-        leading.client().asks("SCRIPT KILL", "OK");
+        kill_script(leading);
         assert!(killed.receive().is_err());
         node.client().asks(
             "INCRBY closed 0; GET killed",
@@ -274,9 +353,10 @@ fn pops_wait_for_a_compaction_outside_the_log_and_lose_no_job() {
     for n in 0..JOBS {
         worker.run(&format!("LPUSH jobs {}", job(n)));
     }
-    delay(&node, "write", HANG, "groups/0/engine/gen-");
+    delay(&node, "write", HANG, "groups/0/engine/gen-2");
     let mut operator = node.client();
     operator.say("COMPACT");
+    node.await_log("compaction started");
     thread::scope(|scope| {
         scope.spawn(|| {
             for n in 0..JOBS {

@@ -64,13 +64,13 @@ fn clients_that_keep_the_node_waiting_hold_up_no_large_request() {
             ]);
         }
         assert_eq!(node.client().call(&["SET", "k", &value]), Reply::Ok);
-        until("no grant is left", || {
-            node.info_number("request_memory_bytes") == 0
-        });
         for [sender, transaction, ..] in &mut stalled {
             sender.send_raw(&set[size / 2..]).unwrap();
             sender.hears("OK");
             transaction.asks("EXEC", "OK; QUEUED; [OK]");
         }
+        until("no grant is left", || {
+            node.info_number("request_memory_bytes") == 0
+        });
     }
 }

@@ -326,16 +326,6 @@ impl Proposer {
                 self.try_again(vec![job]);
             }
             Outcome::SendAlone => drop(env::spawn(self.forward_alone(sent.to.clone(), job))),
-            Outcome::Rejected(error) => {
-                // The leader cannot cancel the later batches of this client.
-                if job.ticket.is_closed()
-                    && error == outcome::overloaded()
-                    && let Some(client) = &job.ticket.cancellation
-                {
-                    client.cancel();
-                }
-                job.finish(Outcome::Rejected(error));
-            }
             outcome => job.finish(outcome),
         }
     }

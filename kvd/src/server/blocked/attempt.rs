@@ -55,7 +55,10 @@ impl WaiterAttempt {
         self.blocked.note_applied(proposed.index());
         self.was_refused = match self.basis {
             // As in Redis, a slow script does not end a wait. The proposer paces the next attempts.
-            AttemptBasis::Barrier => matches!(proposed, Proposed::Failed(BatchError::Busy(_))),
+            AttemptBasis::Barrier => matches!(
+                proposed,
+                Proposed::Failed(BatchError::Busy(_) | BatchError::Overloaded)
+            ),
             AttemptBasis::LocalView | AttemptBasis::Write => proposed.is_refused(),
         };
         let Served::Reply(reply, index) = Served::from(proposed) else {

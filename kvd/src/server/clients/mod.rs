@@ -50,8 +50,13 @@ impl Clients {
     /// Closes each connection after its pending replies.
     pub(super) fn stop(&self) {
         if self.stop.set(Instant::now()).is_ok() {
-            self.all().values().for_each(|entry| entry.waker.wake());
+            self.wake_all();
         }
+    }
+
+    /// Makes every connection notice a stop or a pause.
+    pub(super) fn wake_all(&self) {
+        self.all().values().for_each(|entry| entry.waker.wake());
     }
 
     /// Cheap enough to check for every request.

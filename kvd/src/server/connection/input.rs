@@ -1,6 +1,7 @@
 //! Takes the next request from a socket's input buffer.
 
 use bytes::{Buf as _, Bytes};
+use kvd_core::command;
 use kvd_core::resp::{Parsed, Reply, RequestParser};
 
 use super::affinity::Affinity;
@@ -64,5 +65,18 @@ pub(super) fn next_input(
         }
         let taken = socket.take_request(consumed);
         return NextInput::Args(Args::new(inline.unwrap_or(taken), ranges));
+    }
+}
+
+/// Whether the incomplete request at the front of `input` may be a write.
+pub(super) fn may_be_write(input: &[u8]) -> bool {
+    // The lines before the name have the number of arguments and its length.
+    let name = input
+        .split(|byte| *byte == b'\n')
+        .nth(2)
+        .unwrap_or_default();
+    match command::lookup(&[name.trim_ascii_end()]) {
+        Ok(spec) => spec.is_write(),
+        Err(_) => true,
     }
 }

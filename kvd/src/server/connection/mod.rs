@@ -41,17 +41,18 @@ use self::batch::BatchStep;
 use self::execute::BatchExecutor;
 use self::gate::RequestGate;
 use self::indexes::{check_index_change, needs_index_check};
-use self::input::{NextInput, next_input};
+use self::input::{NextInput, may_be_write, next_input};
 use self::output::ReplyWriter;
 use self::pause::Paused;
 use self::plan::Planner;
+use self::request_memory::RequestKind;
 use self::socket::{Disconnected, Socket};
 use super::clients::ClientEntry;
 use super::lobby::EarlyInput;
 use super::request::Request;
 use super::session::Session;
 use super::shared::Shared;
-use crate::admission::limits::OWN_REQUEST_BYTES;
+use crate::admission::limits::{OWN_REQUEST_BYTES, SENDER_TIME};
 use crate::env::{self, BoxFuture, Stream};
 
 /// When the server stops, requests that are already on their way get this long to arrive.
@@ -153,11 +154,17 @@ impl Connection {
             };
             // On a stop, close right after a reply, before the client sends its next request.
             let is_idle = needed == 0 && !self.affinity.must_leave();
+            if is_idle
+                && self.session.entry.cancellation.is_cancelled()
+                && !self.output.socket().has_read_ahead()
+            {
+                // The pipeline that was refused has ended.
+                self.session.entry.cancellation.resume();
+            }
             if is_idle && self.shared.clients.is_stopping() {
                 self.session.close();
             }
             if self.session.is_closing() || self.output.socket().has_overflowed() {
-                self.output.socket().memory.release();
                 return Box::pin(self.output.close(self.session.protocol()))
                     .await
                     .map(|()| None);
@@ -317,15 +324,20 @@ impl Connection {
             let held = self.held_bytes();
             let socket = self.output.socket();
             if held + needed <= OWN_REQUEST_BYTES {
-                socket.memory.reset();
-            } else if socket.memory.must_reserve(held, needed) {
-                Box::pin(socket.reserve(held + needed)).await?;
+                socket.end_requests();
+            } else if !socket.memory.may_read(held, needed) {
+                let is_logged = self.session.transaction().is_some() || may_be_write(&socket.input);
+                let kind = if is_logged {
+                    RequestKind::Write
+                } else {
+                    RequestKind::Unlogged
+                };
+                Box::pin(socket.reserve_for_input(kind, held + needed)).await?;
             }
-            let sender_time = socket.memory.sender_time_left();
             let idle = self.session.settings().timeout;
             let may_idle = self.session.is_monitor() || self.session.subscriptions.any();
-            let event = if let Some(time) = sender_time {
-                match Box::pin(self.next_event_within(time, needed)).await {
+            let event = if socket.memory.has_grant() {
+                match Box::pin(self.next_event_with_grant(needed)).await {
                     Some(event) => event,
                     None => continue,
                 }
@@ -367,17 +379,16 @@ impl Connection {
         Ok(())
     }
 
-    /// Waits while the connection has a grant of memory, and counts that time against it.
-    async fn next_event_within(
+    /// Waits briefly while the connection has a grant of memory, and counts that time against it.
+    async fn next_event_with_grant(
         &mut self,
-        time: Duration,
         needed: usize,
     ) -> Option<Result<Event, Disconnected>> {
         if let Some(event) = self.next_event(needed).now_or_never() {
             return Some(event);
         }
         let began = Instant::now();
-        let event = tokio::time::timeout(time, self.next_event(needed)).await;
+        let event = tokio::time::timeout(SENDER_TIME, self.next_event(needed)).await;
         let held = self.held_bytes();
         self.output
             .socket()

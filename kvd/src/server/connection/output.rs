@@ -1,5 +1,6 @@
 //! Writes a connection's replies and push messages, from memory or from the spool.
 
+use std::io;
 use std::sync::Arc;
 
 use kvd_core::command::session::effect::ReplyMode;
@@ -156,10 +157,7 @@ impl ReplyWriter {
             return Err(Disconnected);
         }
         let read = piece.take().await.map_err(|_| Disconnected)?;
-        let bytes = read.map_err(|error| {
-            tracing::error!(%error, client = %session.entry.addr, "failed to read a spooled reply");
-            Disconnected
-        })?;
+        let bytes = read.map_err(|error| unreadable(session, &error))?;
         self.socket.out.put_shared(&bytes.into());
         Ok(())
     }
@@ -176,10 +174,10 @@ impl ReplyWriter {
             let [head, end] = page.frame(protocol);
             self.socket.out.append(head);
             loop {
-                let rows = page.next_rows().await.map_err(|error| {
-    tracing::error!(%error, client = %session.entry.addr, "failed to read a cursor's rows");
-    Disconnected
-})?;
+                let rows = page
+                    .next_rows()
+                    .await
+                    .map_err(|error| unreadable(session, &error))?;
                 if rows.is_empty() {
                     break;
                 }
@@ -235,4 +233,9 @@ impl ReplyWriter {
         }
         self.socket.close().await
     }
+}
+
+fn unreadable(session: &Session, error: &io::Error) -> Disconnected {
+    tracing::error!(%error, client = %session.entry.addr, "failed to read a spooled reply");
+    Disconnected
 }

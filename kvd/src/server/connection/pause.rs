@@ -1,14 +1,18 @@
 //! Holds a connection's commands during CLIENT PAUSE.
 
+use std::future::poll_fn;
 use std::time::Duration;
 
+use futures_util::FutureExt as _;
 use kvd_core::command::replicated::eval::ScriptOperation;
 use kvd_core::command::{Flags, Role};
 
 use super::batch::BatchStep;
 use super::socket::Socket;
+use crate::admission::Cancellation;
 use crate::node::ReadLevel;
 use crate::server::clients::Clients;
+use crate::server::proposed::BatchError;
 use crate::server::request::Request;
 use crate::server::session::Session;
 use crate::server::shared::Shared;
@@ -91,6 +95,33 @@ impl Paused {
             .await;
         session.entry.info().paused = false;
         over.is_some()
+    }
+}
+
+/// Completes a `proposal`. `None` if a pause has begun while it was queued, and it was taken back.
+pub(super) async fn unless_paused<T>(
+    clients: &Clients,
+    client: &Cancellation,
+    mut proposal: impl Future<Output = Result<T, BatchError>> + Unpin,
+) -> Result<Option<T>, BatchError> {
+    let is_paused = || clients.pause.any() && clients.pause.holds(true);
+    let is_exempt = is_paused();
+    let mut is_recalled = false;
+    let proposed = poll_fn(|cx| {
+        // A closed connection would not propose it again.
+        if !is_exempt && is_paused() && !client.is_cancelled() && !client.is_closed() {
+            is_recalled = true;
+            client.cancel();
+        }
+        proposal.poll_unpin(cx)
+    })
+    .await;
+    if is_recalled {
+        client.resume();
+    }
+    match proposed {
+        Err(BatchError::Overloaded) if is_recalled => Ok(None),
+        proposed => proposed.map(Some),
     }
 }
 

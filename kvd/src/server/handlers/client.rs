@@ -50,6 +50,7 @@ pub(super) fn client(
         }
         Client::Pause { time, all } => {
             clients.pause.begin(time, all);
+            clients.wake_all();
             Reply::Ok
         }
         Client::Unpause => {

@@ -201,7 +201,7 @@ impl<'a> Info<'a> {
         if let Some(count) = self.cached_scripts {
             self.field("number_of_cached_scripts", count);
         }
-        self.field("request_memory_bytes", admission.requests.used_bytes());
+        self.field("request_memory_bytes", admission.request_bytes());
         self.field("reply_memory_bytes", admission.replies.used());
         self.field("reply_spool_bytes", replies.spooled_bytes());
         self.field("read_memory_bytes", admission.reads.used_bytes());

@@ -17,13 +17,13 @@ use kvd_core::command::Flags;
 use kvd_core::command::replicated::eval::{ScriptOperation, caching_command};
 use kvd_core::level::CACHING_LEVEL;
 use kvd_core::resp::{Protocol, Reply};
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 pub(super) use self::claim::Claim;
 pub(super) use self::executor::ReadExecutor;
 use self::executor::{Obstacle, ReadOptions};
 pub(super) use self::views::{ReadAttempts, Views, failed};
-use self::worker::{WorkerGrant, class_of, spend_slice};
+use self::worker::{LongCommands, WorkerGrant, class_of, spend_slice};
 use super::cursors::Cursors;
 use super::host::{Condition, Host};
 use super::logins::Logins;
@@ -64,6 +64,8 @@ pub(crate) struct Reader {
     admission: Arc<Admission>,
     #[new(default)]
     memory_waits: AtomicU64,
+    #[new(default)]
+    long_commands: LongCommands,
     executor: Arc<ReadExecutor>,
 }
 
@@ -191,7 +193,10 @@ impl Reader {
         let mut has_cached = false;
         let mut attempts = ReadAttempts::new(level);
         let has_query = requests.iter().any(|request| request.spec.is_query());
-        let ticket = claim.ticket();
+        let ticket = &Ticket {
+            class: self.long_commands.class_of(&requests),
+            ..claim.ticket().clone()
+        };
         loop {
             let inline = cheap && self.host.reads_are_fast();
             let (reading, permit) = match self
@@ -238,17 +243,25 @@ impl Reader {
             };
             let outcome = if let Some(WorkerGrant { running, slice }) = permit {
                 let executor = self.executor.clone();
+                // Reads that wait for the disk need many threads, so their time does not count.
+                let is_timed = reading.fetcher.is_none();
                 let ran = env::blocking(&*self.env.workers, move || {
+                    let began = is_timed.then(Instant::now);
                     let outcome = executor.run(&reading, &requests, &watched, &how);
                     drop((reading, running));
-                    (requests, watched, outcome)
+                    let time = began.map_or(Duration::ZERO, |began| began.elapsed());
+                    (requests, watched, outcome, time)
                 });
                 let ran = match slice {
                     Some(slice) => Box::pin(spend_slice(slice, ticket, ran)).await,
                     None => ran.await,
                 };
                 let outcome;
-                (requests, watched, outcome) = ran.expect("a command's panic is contained");
+                let time;
+                (requests, watched, outcome, time) = ran.expect("a command's panic is contained");
+                if outcome.as_ref().is_ok_and(|seen| seen.obstacle.is_none()) {
+                    self.long_commands.record(&requests, time);
+                }
                 outcome
             } else {
                 let outcome = self.executor.run(&reading, &requests, &watched, &how);

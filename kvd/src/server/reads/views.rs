@@ -12,7 +12,6 @@ use super::worker::WorkerGrant;
 use crate::admission::{Admission, Refused, Ticket, WorkClass};
 use crate::env::{self, Workers};
 use crate::node::{ReadLevel, Reading};
-use crate::outcome;
 use crate::routing::Routing;
 use crate::server::host::{Condition, Host};
 use crate::server::proposed::BatchError;
@@ -86,7 +85,7 @@ impl Views {
                 Box::pin(self.admit_read(reading, (level, after), permit)).await?;
             (
                 reading,
-                Some(permit.map_err(|Refused| outcome::overloaded())?),
+                Some(permit.map_err(|Refused| BatchError::Overloaded)?),
             )
         } else {
             (reading, None)

@@ -2,11 +2,14 @@
 
 use std::pin::pin;
 use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
 
 use kvd_core::command::Flags;
 use tokio::time::timeout;
 
-use crate::admission::limits::{SLICE_TIME, WAKE_INTERVAL};
+use crate::admission::limits::{LONG_READ_TIME, SHORT_READ_TIME, SLICE_TIME, WAKE_INTERVAL};
 use crate::admission::{Admission, Grant, Pool, Refused, Ticket, WorkClass};
 use crate::server::request::Request;
 
@@ -17,7 +20,7 @@ const SHORT_COUNT_DIGITS: usize = 5;
 pub(crate) struct WorkerGrant {
     /// Belongs to the job, which goes on when its client has left.
     pub(super) running: Grant,
-    /// Only a query has a time slice.
+    /// Only a long read has a time slice.
     pub(super) slice: Option<Grant>,
 }
 
@@ -31,12 +34,44 @@ impl WorkerGrant {
         if ticket.class == WorkClass::Long && !requests.iter().any(needs_interpreter) {
             slice = Some(admission.slices.take(ticket, 1).await?);
         }
-        let running = pool_for(admission, requests).take(ticket, 1).await?;
+        let running = pool_for(admission, ticket.class, requests)
+            .take(ticket, 1)
+            .await?;
         Ok(WorkerGrant { running, slice })
     }
 }
 
-/// Queries and scripts are long, because they may run for minutes on little data.
+/// The costly commands whose last reads have taken long, as one bit for each hash of a name.
+#[derive(Default)]
+pub(super) struct LongCommands(AtomicU64);
+
+impl LongCommands {
+    /// The class in which these reads wait for a worker. Scans have their own limit.
+    pub(super) fn class_of(&self, requests: &[Request]) -> WorkClass {
+        let long = self.0.load(Relaxed);
+        if long != 0 && long & bits_of(requests) != 0 && !requests.iter().any(Request::scans_keys) {
+            return WorkClass::Long;
+        }
+        class_of(requests)
+    }
+
+    pub(super) fn record(&self, requests: &[Request], time: Duration) {
+        if time >= LONG_READ_TIME && class_of(requests) == WorkClass::Short {
+            self.0.fetch_or(bits_of(requests), Relaxed);
+        } else if time < SHORT_READ_TIME && self.0.load(Relaxed) != 0 {
+            self.0.fetch_and(!bits_of(requests), Relaxed);
+        }
+    }
+}
+
+fn bits_of(requests: &[Request]) -> u64 {
+    let costly = requests.iter().filter(|request| request.is_costly_read());
+    costly.fold(0, |bits, request| {
+        bits | 1 << (crc32fast::hash(request.spec.name.as_bytes()) % u64::BITS)
+    })
+}
+
+/// Queries and scripts are always long, because they may run for minutes on little data.
 pub(super) fn class_of(requests: &[Request]) -> WorkClass {
     if requests
         .iter()
@@ -48,7 +83,7 @@ pub(super) fn class_of(requests: &[Request]) -> WorkClass {
     }
 }
 
-/// Waits for a query's `job`, and ends its slice in time. Under overload, a closed client's query is
+/// Waits for a long read's `job`, and ends its slice in time. Under overload, a closed client's read is
 /// cancelled as if it were still waiting.
 pub(super) async fn spend_slice<T>(
     slice: Grant,
@@ -67,10 +102,11 @@ pub(super) async fn spend_slice<T>(
         if let Ok(result) = timeout(interval, job.as_mut()).await {
             return result;
         }
+        ticket.watch_client();
         if ticket.is_closed() {
             pool.report_closed(ticket);
         }
-        // While clients give up, more queries at once would make each of them too late.
+        // While clients give up, more reads at once would make each of them too late.
         if slice.is_some() && !pool.has_impatient_clients() {
             slice = None;
         }
@@ -81,8 +117,7 @@ fn needs_interpreter(request: &Request) -> bool {
     request.spec.has(Flags::INTERPRETED) && !request.spec.has(Flags::ALLOW_BUSY)
 }
 
-fn pool_for<'a>(admission: &'a Admission, requests: &[Request]) -> &'a Arc<Pool> {
-    let class = class_of(requests);
+fn pool_for<'a>(admission: &'a Admission, class: WorkClass, requests: &[Request]) -> &'a Arc<Pool> {
     if requests.iter().any(needs_interpreter) {
         &admission.interpreters
     } else if class == WorkClass::Short && requests.iter().any(Request::scans_keys) {

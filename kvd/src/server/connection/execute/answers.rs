@@ -27,6 +27,7 @@ use crate::server::shared::Shared;
 use crate::server::stats::Stats;
 
 /// The results of the first steps of a batch.
+#[derive(Default)]
 pub(super) struct Executed {
     pub(super) steps: usize,
     /// One for each of their reads and writes.

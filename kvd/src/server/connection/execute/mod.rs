@@ -31,10 +31,10 @@ use self::writes::StepProposer;
 use super::batch::{Batch, BatchStep, commands};
 use super::cut_off::CutOffGuard;
 use super::output::ReplyWriter;
-use super::pause::Paused;
+use super::pause::{Paused, unless_paused};
 use super::slots::Hold;
 use super::socket::Disconnected;
-use crate::admission::limits::LARGE_BYTES;
+use crate::admission::limits::OWN_REQUEST_BYTES;
 use crate::outcome;
 use crate::server::host::Condition;
 use crate::server::proposed::BatchError;
@@ -80,7 +80,7 @@ impl BatchExecutor {
         // These requests may have arrived after the last barrier began.
         session.forget_barrier();
         let mut hold = Hold::default();
-        let is_large = batch.bytes() >= LARGE_BYTES;
+        let is_large = batch.bytes() > OWN_REQUEST_BYTES;
         while let steps @ [_, ..] = batch.steps() {
             if let BatchStep::Reply(reply) = &steps[0] {
                 output.put(reply, session.protocol());
@@ -102,10 +102,10 @@ impl BatchExecutor {
             let steps = &mut steps[..segment.len()];
             if !matches!(segment, Segment::Proposal(_)) {
                 // Other steps may take any time, and are not copied.
-                output.socket().memory.reset();
+                output.socket().end_requests();
             } else if is_large {
                 let bytes = steps.iter().map(BatchStep::bytes).sum();
-                Box::pin(output.socket().reserve_for_proposal(bytes)).await?;
+                Box::pin(output.socket().reserve_for_proposal(bytes)).await;
             }
             // The earlier segments may have taken long, so the pause and the user are checked again.
             if shared.clients.pause.any()
@@ -209,13 +209,15 @@ async fn run(
         (Segment::Proposal(_), _) => {
             let is_heavy = output.take_has_spooled_write();
             let socket = output.socket();
+            let client = session.entry.cancellation.clone();
             let proposal = pin!(proposer.propose(session, steps, is_heavy, socket.memory.waited()));
+            let proposal = pin!(unless_paused(&shared.clients, &client, proposal));
             let proposed = match is_bulk.then(|| shared.admission.try_read_ahead()).flatten() {
                 Some(_grant) => Box::pin(socket.reading_ahead(proposal)).await,
                 None => socket.watching(proposal).await,
             };
-            socket.memory.reset();
-            proposed
+            socket.end_requests();
+            proposed.map(Option::unwrap_or_default)
         }
         (Segment::Single, BatchStep::Local(..)) => {
             return local::answer(shared, session, output, batch.pop())
@@ -287,6 +289,11 @@ async fn recover(
             Ok(()) => return check_confirmed(shared, session, all),
             Err(reply) => BatchError::Other(reply),
         },
+        BatchError::Overloaded => {
+            // The rest of the pipeline is refused too, so that its writes have no gap.
+            session.entry.cancellation.cancel();
+            BatchError::Overloaded
+        }
         other => other,
     };
     let is_cause: fn(&BatchStep) -> bool = match error {

@@ -27,7 +27,7 @@ use tokio::io::{AsyncReadExt as _, AsyncWrite as _, AsyncWriteExt as _};
 use tokio::time::{Instant, timeout, timeout_at};
 
 use super::request_memory::RequestMemory;
-use crate::admission::Admission;
+use crate::admission::{Admission, Grant, Pool};
 use crate::env::Stream;
 use crate::metrics::Metrics;
 use crate::server::clients::ClientEntry;
@@ -78,6 +78,9 @@ pub(super) struct Socket {
     /// Bytes that follow `input`, in chunks that are freed as they are consumed.
     read_ahead: VecDeque<BytesMut>,
     read_ahead_bytes: usize,
+    close_searches: Arc<Pool>,
+    /// For the input that was read ahead to find a close.
+    searched: Option<Grant>,
     /// The limit on `input` and `read_ahead` together.
     pub(super) query_bytes_max: usize,
     mode: InputMode,
@@ -125,6 +128,8 @@ impl Socket {
         admission: Arc<Admission>,
     ) -> Self {
         Socket {
+            close_searches: admission.close_searches.clone(),
+            searched: None,
             memory: RequestMemory::new(admission, entry.clone()),
             stream,
             entry,
@@ -148,6 +153,25 @@ impl Socket {
 
     pub(super) fn set_stream(&mut self, stream: Stream) {
         self.stream = stream;
+    }
+
+    pub(super) fn has_read_ahead(&self) -> bool {
+        !self.read_ahead.is_empty()
+    }
+
+    /// Gives back the memory of the requests so far.
+    #[inline]
+    pub(super) fn end_requests(&mut self) {
+        self.memory.reset();
+        if !self.has_read_ahead() {
+            self.searched = None;
+        }
+    }
+
+    /// Gives back what others may queue for, before a wait for the client.
+    fn release_grants(&mut self) {
+        self.memory.release();
+        self.searched = None;
     }
 
     pub(super) fn is_half_closed(&self) -> bool {
@@ -397,7 +421,7 @@ impl Socket {
 
     /// Waits until some output is written, reading ahead meanwhile.
     async fn send_blocked(&mut self) -> Result<(), Disconnected> {
-        self.memory.release();
+        self.release_grants();
         self.report_buffers();
         if let Ok(sent) = timeout(READ_AHEAD_AFTER, self.transfer(false)).await {
             return sent.map(|_| ());
@@ -430,6 +454,7 @@ impl Socket {
     /// Closing with unread input resets the connection, which destroys replies in flight. So the
     /// input of a client that was still writing is drained first.
     pub(super) async fn close(&mut self) -> Result<(), Disconnected> {
+        self.release_grants();
         let was_writing = self.has_overflowed() || self.unprocessed_bytes() > 0;
         if !self.has_overflowed() {
             self.discard_input(InputMode::Closing);

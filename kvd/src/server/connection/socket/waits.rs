@@ -1,45 +1,72 @@
 //! What a socket does while its connection waits for something else: it reads ahead, and notices a
 //! client that has gone.
 
-use std::future::poll_fn;
-use std::task::{Context, Poll};
+use std::convert::Infallible;
+use std::future::{pending, poll_fn};
+use std::pin::pin;
+use std::task::Poll;
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
+use tokio::time::{sleep, timeout};
 
 use super::{Disconnected, INPUT_KEPT, INPUT_STEP, InputMode, READ_AHEAD_AFTER, Socket};
-use crate::admission::limits::{BATCH_BYTES_MAX, LARGE_BYTES};
+use crate::admission::limits::{
+    BATCH_BYTES_MAX, CLOSE_SEARCH_BYTES, HIGH_DELAY, LARGE_BYTES, SENDER_TIME,
+};
+use crate::admission::{Grant, Ticket, WorkClass};
 use crate::server::clients::{ClientEntry, Clients};
+use crate::server::connection::request_memory::RequestKind;
 
 /// Reading ahead copies the input once more, which does not pay during shorter work.
 const SLOW_WORK: Duration = Duration::from_millis(1);
 
 impl Socket {
     /// Waits until the connection may hold `bytes` of requests. Fails if the client is killed.
-    pub(crate) async fn reserve(&mut self, bytes: usize) -> Result<(), Disconnected> {
-        tokio::select! {
-            biased;
-            () = self.memory.reserve(bytes) => Ok(()),
-            () = until(&self.entry, ClientEntry::is_killed) => Err(Disconnected),
+    pub(in crate::server::connection) async fn reserve_for_input(
+        &mut self,
+        kind: RequestKind,
+        bytes: usize,
+    ) -> Result<(), Disconnected> {
+        if let Some(mut wait) = self.memory.reserve(kind, bytes) {
+            tokio::select! {
+                biased;
+                () = wait.until_granted() => {}
+                () = until(&self.entry, ClientEntry::is_killed) => return Err(Disconnected),
+            }
+            self.memory.end_wait(wait);
         }
+        // The grant covers what is left of that input.
+        self.searched = None;
+        Ok(())
     }
 
-    /// Reserves for the copy of requests that have been read, unless they are small.
-    pub(crate) async fn reserve_for_proposal(&mut self, bytes: usize) -> Result<(), Disconnected> {
-        if bytes >= LARGE_BYTES {
-            self.reserve(bytes).await?;
+    /// Reserves for the copy of requests that have been read. A refusal cancels the client's work.
+    pub(crate) async fn reserve_for_proposal(&mut self, bytes: usize) {
+        if bytes >= LARGE_BYTES
+            && let Some(mut wait) = self.memory.reserve(RequestKind::Write, bytes)
+        {
+            if !self.watching(pin!(wait.unless_refused())).await {
+                self.entry.cancellation.cancel();
+            }
+            self.memory.end_wait(wait);
         }
-        if self.entry.cancellation.is_watched() {
+        if self.memory.waited() >= HIGH_DELAY {
             // Lets the runtime notice a close that has followed the last byte.
             tokio::task::yield_now().await;
+            if self.read_ahead_to(INPUT_STEP).now_or_never().is_some()
+                && self.may_search()
+                && let Some(grant) = self.close_searches.try_take(CLOSE_SEARCH_BYTES)
+            {
+                self.search_close(grant).await;
+            }
         }
-        Ok(())
     }
 
     /// Keeps data moving in both directions while a command blocks. Returns when the client has
     /// closed its writing side, and fails when it is gone or its input has overflowed.
     pub(crate) async fn pump_until_eof(&mut self) -> Result<(), Disconnected> {
-        self.memory.release();
+        self.release_grants();
         while !self.eof {
             if self.has_overflowed() {
                 return Err(Disconnected);
@@ -71,7 +98,7 @@ impl Socket {
     ) -> Option<T> {
         let gone = async {
             if self.pump_until_eof().await.is_ok() {
-                tokio::time::sleep(grace).await;
+                sleep(grace).await;
             }
         };
         tokio::select! {
@@ -81,37 +108,34 @@ impl Socket {
         }
     }
 
-    /// Completes `work`. If a queue asks for it, reads a little ahead to notice the client's close.
-    pub(crate) async fn watching<T>(&mut self, mut work: impl Future<Output = T> + Unpin) -> T {
-        let watched = poll_fn(|cx| {
-            self.entry.waker.register(cx.waker());
-            if self.entry.cancellation.is_watched() {
-                self.read_ahead_to(cx, INPUT_STEP);
-            }
-            work.poll_unpin(cx)
-        });
-        let done = watched.await;
+    /// Completes `work`. If a queue asks for it, watches for the client's close meanwhile.
+    pub(crate) async fn watching<T>(&mut self, work: impl Future<Output = T> + Unpin) -> T {
+        let watch = async {
+            until(&self.entry, |entry| entry.cancellation.is_watched()).await;
+            Box::pin(self.watch_client()).await
+        };
+        let done = tokio::select! {
+            biased;
+            done = work => done,
+            never = watch => match never {},
+        };
         self.entry.cancellation.end_watch();
         done
     }
 
     /// Completes `work`, and reads the next batch meanwhile. The kernel's buffer alone may hold only a
     /// small part of it.
-    pub(crate) async fn reading_ahead<T>(
-        &mut self,
-        mut work: impl Future<Output = T> + Unpin,
-    ) -> T {
-        if let Ok(done) = tokio::time::timeout(SLOW_WORK, self.watching(&mut work)).await {
-            return done;
+    pub(crate) async fn reading_ahead<T>(&mut self, work: impl Future<Output = T>) -> T {
+        let read = async {
+            sleep(SLOW_WORK).await;
+            self.read_ahead_to(BATCH_BYTES_MAX).await;
+            self.watch_client().await
+        };
+        tokio::select! {
+            biased;
+            done = work => done,
+            never = read => match never {},
         }
-        poll_fn(|cx| {
-            let polled = work.poll_unpin(cx);
-            if polled.is_pending() {
-                self.read_ahead_to(cx, BATCH_BYTES_MAX);
-            }
-            polled
-        })
-        .await
     }
 
     /// Drops `work` once its reply cannot be delivered. A kill is an error. A broken stream gives
@@ -127,7 +151,7 @@ impl Socket {
                 entry.cancellation.is_watched() || entry.is_killed()
             })
             .await;
-            tokio::time::sleep(READ_AHEAD_AFTER).await;
+            sleep(READ_AHEAD_AFTER).await;
             // Read only a little ahead, so that a long pipeline keeps its backpressure.
             let bytes_max = INPUT_KEPT.min(self.query_bytes_max / 2);
             while !self.is_broken {
@@ -147,15 +171,55 @@ impl Socket {
         Ok(done)
     }
 
-    /// Reads what has arrived, until `bytes_max` are unprocessed.
-    fn read_ahead_to(&mut self, cx: &mut Context<'_>, bytes_max: usize) {
-        let bytes_max = bytes_max.min(self.query_bytes_max / 2);
-        while self.mode == InputMode::Keep && !self.eof && self.unprocessed_bytes() < bytes_max {
-            // The next wait for input finds a broken stream again.
-            if !matches!(self.poll_read_ahead(cx), Poll::Ready(Ok(()))) {
+    /// Notices the client's close. After a long wait it also looks behind much input, oldest client first.
+    async fn watch_client(&mut self) -> Infallible {
+        self.read_ahead_to(INPUT_STEP).await;
+        if self.may_search() {
+            sleep(HIGH_DELAY.saturating_sub(self.memory.waited())).await;
+            let ticket = Ticket::new(WorkClass::Long, CLOSE_SEARCH_BYTES, None);
+            if let Ok(grant) = self.close_searches.take(&ticket, ticket.bytes).await {
+                self.search_close(grant).await;
+                self.read_ahead_to(self.unprocessed_bytes() + 1).await;
+            }
+        }
+        pending().await
+    }
+
+    fn may_search(&self) -> bool {
+        self.searched.is_none() && self.may_read_ahead(CLOSE_SEARCH_BYTES)
+    }
+
+    /// Reads all that the client has sent so far, within `grant`.
+    async fn search_close(&mut self, grant: Grant) {
+        self.searched = Some(grant);
+        while self.may_read_ahead(CLOSE_SEARCH_BYTES) {
+            if timeout(
+                SENDER_TIME,
+                self.read_ahead_to(self.unprocessed_bytes() + 1),
+            )
+            .await
+            .is_err()
+            {
                 break;
             }
         }
+        if let Some(grant) = &mut self.searched {
+            grant.shrink(self.read_ahead_bytes);
+        }
+    }
+
+    /// Reads until `bytes_max` are unprocessed, or the input ends.
+    async fn read_ahead_to(&mut self, bytes_max: usize) {
+        while self.may_read_ahead(bytes_max) {
+            // An error counts as a close. The next wait for input finds the broken stream again.
+            let _ = poll_fn(|cx| self.poll_read_ahead(cx)).await;
+        }
+    }
+
+    fn may_read_ahead(&self, bytes_max: usize) -> bool {
+        self.mode == InputMode::Keep
+            && !self.entry.cancellation.is_closed()
+            && self.unprocessed_bytes() < bytes_max.min(self.query_bytes_max / 2)
     }
 }
 
