@@ -115,14 +115,7 @@ impl<T: AsRef<Ticket>> WaitQueue<T> {
     /// Adds new work, or returns it as refused.
     pub(crate) fn push(&mut self, waiter: T) -> Option<T> {
         let ticket = waiter.as_ref();
-        if self.congestion.is_some() {
-            let is_crowded = self.len() >= CROWD_FACTOR * self.overload_waiters_min;
-            self.measure(if is_crowded {
-                REPORT_AFTER
-            } else {
-                OVERLOAD_AFTER
-            });
-        }
+        self.measure_at_arrival();
         if ticket.is_cancelled() || ticket.cancellation.is_some() && self.is_door_closed() {
             self.refused += 1;
             return Some(waiter);
@@ -136,13 +129,23 @@ impl<T: AsRef<Ticket>> WaitQueue<T> {
         None
     }
 
-    /// Returns a waiter whose turn came to nothing to its place.
-    pub(crate) fn put_back(&mut self, waiter: T) {
+    /// Adds new work that another queue has admitted.
+    pub(crate) fn adopt(&mut self, waiter: T) {
+        self.measure_at_arrival();
+        self.insert_before_younger(waiter);
+    }
+
+    fn insert_before_younger(&mut self, waiter: T) {
         let arrived = waiter.as_ref().arrived;
         let place = self
             .waiters
             .partition_point(|other| other.as_ref().arrived < arrived);
         self.waiters.insert(place, waiter);
+    }
+
+    /// Returns a waiter whose turn came to nothing to its place.
+    pub(crate) fn put_back(&mut self, waiter: T) {
+        self.insert_before_younger(waiter);
         self.turns = self.turns.saturating_sub(1);
         if let Some(congestion) = &mut self.congestion
             && congestion.excess_given_up > 0
@@ -235,6 +238,17 @@ impl<T: AsRef<Ticket>> WaitQueue<T> {
             delay_ms: self.delay().as_millis() as u64,
             refused: self.refused,
             congested: self.congestion.as_ref().is_some_and(has_lasted),
+        }
+    }
+
+    fn measure_at_arrival(&mut self) {
+        if self.congestion.is_some() {
+            let is_crowded = self.len() >= CROWD_FACTOR * self.overload_waiters_min;
+            self.measure(if is_crowded {
+                REPORT_AFTER
+            } else {
+                OVERLOAD_AFTER
+            });
         }
     }
 

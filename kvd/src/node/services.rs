@@ -156,7 +156,6 @@ impl Services {
             time.clone(),
             publisher.clone(),
             metrics.clone(),
-            access.clone(),
             admission.clone(),
             runner,
             origins,

@@ -106,7 +106,6 @@ impl Shared {
             logins.clone(),
             writer.clone(),
             Views::new(host.clone(), routing.clone(), admission.clone()),
-            admission.clone(),
             executor.into(),
         );
         let cut_off = Arc::new(CutOff::new(

@@ -168,6 +168,7 @@ pub(super) struct Proposer {
     time: Arc<Timekeeper>,
     publisher: Arc<Publisher>,
     metrics: Arc<NodeMetrics>,
+    #[new(value = "runner.access().clone()")]
     access: Arc<Access>,
     admission: Arc<Admission>,
     runner: ScriptRunner,

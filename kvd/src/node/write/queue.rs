@@ -86,8 +86,13 @@ impl Proposer {
 
     pub(super) fn push_back_to_front(&self, jobs: Vec<Job>) {
         let mut queue = self.queue.locked();
-        for job in jobs.into_iter().rev() {
-            queue.of(job.ticket.class).put_back(job);
+        for mut job in jobs.into_iter().rev() {
+            if job.group.is_heavy && job.ticket.class == WorkClass::Short {
+                job.ticket.class = WorkClass::Long;
+                queue.long.adopt(job);
+            } else {
+                queue.of(job.ticket.class).put_back(job);
+            }
         }
     }
 
@@ -168,7 +173,6 @@ impl Proposer {
                 job.finish(Outcome::SendAlone);
             } else {
                 job.group.is_heavy = true;
-                job.ticket.class = WorkClass::Long;
                 deferred.push(job);
             }
         }

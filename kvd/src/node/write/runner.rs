@@ -33,6 +33,10 @@ impl ScriptRunner {
         &self.scripts
     }
 
+    pub(super) fn access(&self) -> &Arc<Access> {
+        &self.access
+    }
+
     /// Also returns how long that took. `None` if the worker has panicked.
     pub(super) async fn rehearse(
         &self,

@@ -20,6 +20,10 @@ use crate::raft::entry::Group;
 /// After a long batch, this many are measured.
 const MEASURED_BATCHES: u32 = 16_384;
 const KINDS_MAX: usize = 4096;
+/// Looking at all commands of a long pipeline would slow it down.
+const HASHED_COMMANDS: usize = 8;
+/// A longer time would change no order, and take longer to forget.
+const TIME_MAX: Duration = Duration::from_secs(1);
 /// An estimate moves by this part of each difference, so that one preemption makes no kind long.
 const SMOOTHING: u32 = 4;
 
@@ -32,42 +36,43 @@ pub(crate) struct BatchCosts {
 #[derive(Default)]
 struct Estimates {
     by_kind: BTreeMap<BatchKind, Duration>,
-    /// The first times of the last two new kinds. Some programs put their values into a script's text.
-    new_kinds: [Duration; 2],
+    /// The first times of the last two new scripts. Some programs put their values into a script's text.
+    new_scripts: [Duration; 2],
 }
 
-/// A hash of a batch's costly commands and scripts, and of the magnitude of their number.
+/// Stands for a batch's first commands and scripts, and for the magnitude of its size.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct BatchKind(u64);
+pub(crate) struct BatchKind {
+    hash: u64,
+    has_script: bool,
+}
 
 impl BatchKind {
-    /// `None` if all its commands are cheap. Deferral bounds those on large values.
+    /// `None` if all its commands are fast. Deferral bounds those on large values.
     pub(crate) fn of(group: &Group) -> Option<Self> {
         if group.is_internal() {
             return None;
         }
         let mut hasher = DefaultHasher::new();
-        let mut costly: u32 = 0;
-        let mut previous = None;
+        group.len().checked_ilog2().hash(&mut hasher);
+        (group.bytes() >> 10).checked_ilog2().hash(&mut hasher);
+        let mut is_fast = group.len() <= HASHED_COMMANDS;
+        let mut has_script = false;
         let mut args = Vec::new();
         let mut commands = group.commands();
-        while let Ok(true) = commands.next_into(&mut args) {
+        for _ in 0..group.len().min(HASHED_COMMANDS) {
+            commands.next_into(&mut args).ok()?;
             // The logged effects of a script have no row. Its rehearsal has measured it.
             let (spec, args) = command::unwrapped(command::lookup(&args).ok()?, &args);
-            let script = args
-                .get(1)
-                .copied()
-                .filter(|_| spec.has(Flags::INTERPRETED));
-            if script.is_some() || !spec.is_cheap(args.len()) {
-                costly += 1;
-                let identity = (spec.name, script);
-                if previous.replace(identity) != Some(identity) {
-                    identity.hash(&mut hasher);
-                }
-            }
+            let script = args.get(1).filter(|_| spec.has(Flags::INTERPRETED));
+            (spec.name, script).hash(&mut hasher);
+            is_fast &= spec.has(Flags::FAST) && spec.is_cheap(args.len());
+            has_script |= script.is_some();
         }
-        costly.checked_ilog2()?.hash(&mut hasher);
-        Some(BatchKind(hasher.finish()))
+        (!is_fast).then(|| BatchKind {
+            hash: hasher.finish(),
+            has_script,
+        })
     }
 }
 
@@ -83,7 +88,7 @@ impl BatchCosts {
             .by_kind
             .get(&kind)
             .copied()
-            .unwrap_or(estimates.of_new_kind())
+            .unwrap_or(estimates.of_new(kind))
     }
 
     /// Records the execution of a batch.
@@ -101,13 +106,17 @@ impl BatchCosts {
         if time >= LONG_WRITE_TIME {
             self.batches_to_measure.store(MEASURED_BATCHES, Relaxed);
         }
-        self.estimates.locked().record(kind, time);
+        self.estimates.locked().record(kind, time.min(TIME_MAX));
     }
 }
 
 impl Estimates {
-    fn of_new_kind(&self) -> Duration {
-        self.new_kinds[0].min(self.new_kinds[1])
+    fn of_new(&self, kind: BatchKind) -> Duration {
+        if kind.has_script {
+            self.new_scripts[0].min(self.new_scripts[1])
+        } else {
+            Duration::ZERO
+        }
     }
 
     fn record(&mut self, kind: BatchKind, time: Duration) {
@@ -115,7 +124,9 @@ impl Estimates {
             self.by_kind.clear();
         }
         let estimate = self.by_kind.entry(kind).or_insert_with(|| {
-            self.new_kinds = [time, self.new_kinds[0]];
+            if kind.has_script {
+                self.new_scripts = [time, self.new_scripts[0]];
+            }
             Duration::ZERO
         });
         *estimate = (*estimate * (SMOOTHING - 1) + time) / SMOOTHING;
@@ -126,6 +137,18 @@ impl Estimates {
 mod tests {
     use super::*;
     use crate::raft::fixtures::group;
+
+    #[test]
+    fn a_slow_command_makes_only_its_own_kind_long() {
+        let costs = BatchCosts::default();
+        let large = "x".repeat(1 << 20);
+        let estimate = |request: &[&str]| costs.estimate(BatchKind::of(&group(request)).unwrap());
+        for slow in [["SUNIONSTORE", "a", "b"], ["SET", "a", &large]] {
+            costs.record(&group(&slow), Duration::from_millis(100));
+            assert!(estimate(&slow) >= LONG_WRITE_TIME);
+        }
+        assert_eq!(estimate(&["SET", "a", "1"]), Duration::ZERO);
+    }
 
     #[test]
     fn a_script_is_long_by_its_own_history_or_else_by_that_of_new_scripts() {

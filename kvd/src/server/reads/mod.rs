@@ -32,7 +32,7 @@ use super::replies::{Collector, HeldReply, ReplyStore};
 use super::request::Request;
 use super::session::{Session, Watched};
 use super::writes::{Division, Writer, encode, one_step};
-use crate::admission::{Admission, Ticket, WorkClass};
+use crate::admission::{Ticket, WorkClass};
 use crate::env::{self, Env};
 use crate::metrics::Metrics;
 use crate::node::ReadLevel;
@@ -61,7 +61,6 @@ pub(crate) struct Reader {
     logins: Arc<Logins>,
     writer: Arc<Writer>,
     pub(super) views: Views,
-    admission: Arc<Admission>,
     #[new(default)]
     memory_waits: AtomicU64,
     #[new(default)]
@@ -85,7 +84,7 @@ impl Reader {
 
     pub(super) fn claim(&self, session: &Session, requests: &[Request]) -> Claim {
         Claim::new(
-            self.admission.clone(),
+            self.views.admission.clone(),
             session.entry.ticket(class_of(requests), 0),
         )
     }
@@ -105,10 +104,11 @@ impl Reader {
                 .map(|reply| store.in_memory(reply))
                 .collect();
         }
-        let _overdraft = are_applied.then(|| self.admission.reply_overdraft.charge(bytes));
+        let _overdraft = are_applied.then(|| self.views.admission.reply_overdraft.charge(bytes));
         // The replies exist already, so they are spooled even after a refusal.
         let ticket = Ticket::new(WorkClass::Short, bytes, None);
         let permit = self
+            .views
             .admission
             .workers
             .of(ticket.class)

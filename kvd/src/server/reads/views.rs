@@ -49,7 +49,7 @@ impl ReadAttempts {
 pub(crate) struct Views {
     host: Arc<dyn Host>,
     routing: Arc<Routing>,
-    admission: Arc<Admission>,
+    pub(super) admission: Arc<Admission>,
 }
 
 impl Views {
