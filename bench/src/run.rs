@@ -6,7 +6,7 @@ use anyhow::Result;
 
 use crate::methods::{
     budget, cold, distant, documents, engine_share, heavy, import, large_reply, larger, latency,
-    many_keys, memory, queue, rates, ready, restore, shards, size,
+    many_keys, memory, overload, queue, rates, ready, restore, shards, size,
 };
 use crate::report::Outcome;
 use crate::rows::{Many, Method, Row};
@@ -68,6 +68,7 @@ fn measure(row: &Row, pool: &mut Pool, setup: &Setup) -> Result<Outcome> {
         Method::Larger(engine) => larger::measure(row, engine, setup),
         Method::Cold(nodes, engine) => cold::measure(row, nodes, engine, setup),
         Method::Distant(load) => distant::measure(row, load, pool, setup),
+        Method::Overload(command) => overload::measure(row, command, setup),
         Method::Heavy(load) => heavy::measure(row, load, setup),
         Method::LargeReply => large_reply::measure(row, setup),
         Method::Budget(value_bytes) => budget::measure(row, value_bytes, setup),

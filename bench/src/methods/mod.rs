@@ -12,6 +12,7 @@ pub(crate) mod larger;
 pub(crate) mod latency;
 pub(crate) mod many_keys;
 pub(crate) mod memory;
+pub(crate) mod overload;
 pub(crate) mod queue;
 pub(crate) mod rates;
 pub(crate) mod ready;

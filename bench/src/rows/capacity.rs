@@ -25,6 +25,9 @@ pub(super) const ROWS: &[Row] = &[
     heavy("heavy-nx", "p99 beside JSON.SET NX in 1 MB, ms", on_document("JSON.SET <key> $.n 1 NX")),
     heavy("heavy-append", "p99 beside JSON.ARRAPPEND in 1 MB, ms", on_document("JSON.ARRAPPEND <key> $.list 1")),
     heavy("heavy-get", "p99 beside JSON.GET of an element in 1 MB, ms", on_document("JSON.GET <key> $.list[-1]")),
+    overload("overload-union", "SUNIONSTORE of 20,000 members at twice the peak load", "SUNIONSTORE union set"),
+    overload("overload-set", "SET of 1 MB at twice the peak load", "SET large <value>"),
+    overload("overload-script", "a slow script at twice the peak load", "EVALSHA <script> 0"),
 ];
 
 /// These share one node and one peer.
@@ -74,6 +77,10 @@ const fn budget(id: &'static str, what: &'static str, value_bytes: u32) -> Row {
 
 const fn heavy(id: &'static str, what: &'static str, load: Heavy) -> Row {
     Row::new(id, what, "-", Method::Heavy(load)).at_most(100.0)
+}
+
+const fn overload(id: &'static str, what: &'static str, command: &'static str) -> Row {
+    Row::new(id, what, "peak", Method::Overload(command)).at_least(0.8)
 }
 
 const fn on_document(command: &'static str) -> Heavy {

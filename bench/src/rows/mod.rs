@@ -101,6 +101,8 @@ pub(crate) enum Method {
     Distant(Distant),
     /// A light client's latency beside this load.
     Heavy(Heavy),
+    /// The useful rate of this command at twice its peak load.
+    Overload(&'static str),
     /// Peak memory under `--maxmemory`, with values of this many bytes.
     Budget(u32),
     /// The time from a start after `kill -9` to the first reply.
