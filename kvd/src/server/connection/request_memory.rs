@@ -38,7 +38,7 @@ pub(super) struct RequestMemory {
     kind: RequestKind,
     #[new(default)]
     grant: MemoryGrant,
-    /// Of the pool of slow senders.
+    /// Counts the bytes so far in the pool of slow senders.
     #[new(default)]
     slow_grant: Option<Grant>,
     /// The time that these requests have spent in the queue.
