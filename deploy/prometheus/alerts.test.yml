@@ -36,6 +36,17 @@ tests:
         exp_samples:
           - { labels: '{alertname="KvdDiskHangs"}', value: 1 }
 
+  - name: lag counts in seconds, and that of a paced follower raises no alert
+    interval: 1m
+    input_series:
+      - { series: 'kvd_raft_lag_seconds{instance="a"}', values: 16x4 }
+      - { series: 'kvd_raft_lag_seconds{instance="b"}', values: 2x4 }
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 4m
+        exp_samples:
+          - { labels: '{alertname="KvdPeerLagging"}', value: 1 }
+
   - name: an archive that is down is behind, then failing, and then has a gap
     interval: 1m
     input_series:

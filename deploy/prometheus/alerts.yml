@@ -35,12 +35,20 @@ groups:
           summary: "The leader cannot reach {{ $labels.peer }}"
 
       - alert: KvdPeerLagging
-        expr: max by (job, peer) (kvd_raft_peer_lag_entries) > 5000
+        expr: kvd_raft_lag_seconds >= 5
+        for: 2m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} is {{ $value }} s behind"
+
+      - alert: KvdMemberDegraded
+        expr: kvd_raft_fault == 1
         for: 5m
         labels:
           severity: warning
         annotations:
-          summary: "{{ $labels.peer }} is {{ $value }} entries behind"
+          summary: "{{ $labels.instance }} makes less progress than the others; see kvd status"
 
       - alert: KvdFrequentElections
         expr: max by (job) (increase(kvd_raft_leader_changes_total[15m])) > 4

@@ -142,6 +142,13 @@ pub(crate) fn disk_hangs() -> Reply {
     Reply::error("CLUSTERDOWN The disk of this node hangs: use another member")
 }
 
+/// The node has not applied what a read must see, although other members have.
+pub(crate) fn behind(seconds: u64) -> Reply {
+    Reply::error(format!(
+        "CLUSTERDOWN This node is {seconds} s behind: use another member"
+    ))
+}
+
 /// No majority confirmed a linearizable read within the hold time.
 pub(crate) fn no_read_quorum() -> Reply {
     Reply::error(
@@ -195,6 +202,7 @@ mod tests {
             no_read_memory(),
             overloaded(),
             stopping(),
+            behind(16),
             kvd_core::command::slots::try_again(),
             leadership_changed(),
             no_majority(),

@@ -256,6 +256,8 @@ pub(crate) struct Tasks {
     pub(crate) random: Random,
     /// The delay of each engine job, in milliseconds.
     pub(crate) slow_store_ms: Arc<AtomicU64>,
+    /// The delay of each batch of entries that is applied, in milliseconds.
+    pub(crate) slow_apply_ms: Arc<AtomicU64>,
     /// An additional delay for every job, such as an entry's scripts.
     pub(crate) job_time: Duration,
 }
@@ -272,7 +274,11 @@ impl Workers for Tasks {
     fn start(&self, name: &'static str, mut run: Box<dyn FnMut() -> bool + Send>) -> Arc<dyn Wake> {
         let wake = Arc::new(TaskWake(Notify::new()));
         let (own, random) = (wake.clone(), self.random.clone());
-        let slow = (name == "kvd-store").then(|| self.slow_store_ms.clone());
+        let slow = match name {
+            "kvd-store" => Some(self.slow_store_ms.clone()),
+            "kvd-apply" => Some(self.slow_apply_ms.clone()),
+            _ => None,
+        };
         spawn(async move {
             loop {
                 own.0.notified().await;

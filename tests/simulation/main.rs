@@ -12,6 +12,7 @@
 //! cargo test ... -- --seed 42 --shards                      one seed of the shards scenario
 //! cargo test ... -- --seed 42 --shard-changes               the same with an operator's changes
 //! cargo test ... -- --seed 42 --liveness                    one seed of slow and hung calls
+//! cargo test ... -- --seed 42 --degraded                    one seed of degraded members
 //! ```
 //!
 //! With `--long` or `KVD_SEEDS` it also checks that it detects the injected [`bugs`].
@@ -28,6 +29,7 @@
 mod bugs;
 mod clients;
 mod collections;
+mod degraded;
 mod disk;
 mod engine;
 mod liveness;
@@ -58,6 +60,9 @@ const SHARDS_EVERY: u64 = 3;
 
 /// The same for the liveness scenario, in which a seed's parity sets the number of voters.
 const LIVENESS_EVERY: u64 = 7;
+
+/// One seed in this many also degrades members.
+const DEGRADED_EVERY: u64 = 5;
 
 /// One seed in this many also runs mixed pipelines. It is odd, so that both kinds of link occur.
 const PIPELINES_EVERY: u64 = 3;
@@ -258,7 +263,7 @@ fn all(part: Part) -> ExitCode {
 }
 
 /// The scenarios of a seed, and how often each runs: a second run checks determinism.
-fn scenarios(seed: u64, first: u64) -> [(Scenario, usize); 6] {
+fn scenarios(seed: u64, first: u64) -> [(Scenario, usize); 7] {
     let every = |seeds: u64| usize::from((seed - first).is_multiple_of(seeds));
     // Only even seeds run all workloads.
     let is_first_even = seed == first.next_multiple_of(2);
@@ -269,6 +274,7 @@ fn scenarios(seed: u64, first: u64) -> [(Scenario, usize); 6] {
         ),
         (Scenario::ShardChanges, every(SHARDS_EVERY)),
         (Scenario::Liveness, every(LIVENESS_EVERY)),
+        (Scenario::Degraded, every(DEGRADED_EVERY)),
         (Scenario::Pipelines, every(PIPELINES_EVERY)),
         (Scenario::Scripts, every(SCRIPTS_EVERY)),
         (Scenario::RandomFaults, 1 + usize::from(is_first_even)),

@@ -30,6 +30,22 @@ type Door = mpsc::UnboundedSender<(Stream, String)>;
 pub(crate) type Tap = Box<dyn Fn(Place, Place) -> Option<Observer> + Send + Sync>;
 pub(crate) type Observer = Box<dyn FnMut(&[u8]) + Send>;
 
+/// A fault of one direction of a link that lets some traffic pass.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum LinkFault {
+    Latency(Duration),
+    /// Each connection carries this many bytes in a millisecond.
+    Bandwidth(u32),
+    /// This percentage of the chunks is lost, and sent again after [`RETRANSMISSION`].
+    Loss(u64),
+    /// A connection stops at its first chunk of this many bytes, as with a wrong MTU.
+    LosesFrom(usize),
+    /// Connections that are open go on.
+    NoNewConnections,
+}
+
+const RETRANSMISSION: Duration = Duration::from_millis(200);
+
 /// The whole network.
 pub(crate) struct Wires {
     doors: Mutex<BTreeMap<String, (Place, Door)>>,
@@ -37,6 +53,8 @@ pub(crate) struct Wires {
     cut: watch::Sender<BTreeSet<(Place, Place)>>,
     /// The additional delay of each long link, by (from, to).
     latencies: Mutex<BTreeMap<(Place, Place), Duration>>,
+    /// By (from, to).
+    faults: Mutex<BTreeMap<(Place, Place), LinkFault>>,
     /// The tasks that carry each connection's bytes.
     carriers: Mutex<Vec<(Place, Place, AbortHandle)>>,
     random: Random,
@@ -52,6 +70,7 @@ impl Wires {
             doors: Mutex::default(),
             cut: watch::Sender::new(BTreeSet::new()),
             latencies: Mutex::default(),
+            faults: Mutex::default(),
             carriers: Mutex::default(),
             random,
             hash: Mutex::new(0xcbf2_9ce4_8422_2325),
@@ -92,7 +111,33 @@ impl Wires {
 
     /// Heals all links.
     pub(crate) fn heal(&self) {
+        self.faults.lock().unwrap().clear();
         self.cut.send_modify(BTreeSet::clear);
+    }
+
+    /// Gives one direction a fault until all links are healed.
+    pub(crate) fn impair(&self, from: Place, to: Place, fault: LinkFault) {
+        self.faults.lock().unwrap().insert((from, to), fault);
+    }
+
+    fn fault(&self, from: Place, to: Place) -> Option<LinkFault> {
+        self.faults.lock().unwrap().get(&(from, to)).copied()
+    }
+
+    /// Waits until a chunk has passed the link's fault.
+    async fn pass_fault(&self, from: Place, to: Place, bytes: usize) {
+        loop {
+            match self.fault(from, to) {
+                Some(LinkFault::Latency(delay)) => return sleep(delay).await,
+                Some(LinkFault::Bandwidth(rate)) => {
+                    return sleep(Duration::from_millis(bytes as u64) / rate).await;
+                }
+                Some(LinkFault::Loss(percent)) if self.random.next() % 100 < percent => {}
+                Some(LinkFault::LosesFrom(size)) if bytes >= size => {}
+                _ => return,
+            }
+            sleep(RETRANSMISSION).await;
+        }
     }
 
     /// Breaks all connections between two places.
@@ -163,6 +208,7 @@ impl Wires {
                 }
             }
             let (_, chunk) = in_flight.pop_front().expect("a chunk has arrived");
+            self.pass_fault(from, to, chunk.len()).await;
             self.open(from, to).await;
             self.note(from, to, if hashes_bytes { &chunk } else { &[] });
             if let Some(observer) = &mut observer {
@@ -228,6 +274,9 @@ impl Net for Socket {
             let Some(place) = place else {
                 return Err(io::ErrorKind::ConnectionRefused.into());
             };
+            while self.wires.fault(self.place, place) == Some(LinkFault::NoNewConnections) {
+                sleep(RETRANSMISSION).await;
+            }
             self.wires.open(self.place, place).await;
             self.wires.open(place, self.place).await;
             let (near, far) = self.wires.join(self.place, place);

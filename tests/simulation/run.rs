@@ -18,7 +18,7 @@ use crate::collections::Collections;
 use crate::net::{MONITOR, Wires};
 use crate::pipelines::PipelineLoad;
 use crate::world::{MEMBERS, World, client_addr, name, raft_addr, say};
-use crate::{liveness, scripts, shards};
+use crate::{degraded, liveness, scripts, shards};
 
 const CLIENTS: usize = 4;
 
@@ -321,11 +321,14 @@ pub(crate) enum Scenario {
     ShardChanges,
     /// See [`liveness`].
     Liveness,
+    /// See [`degraded`].
+    Degraded,
 }
 
 impl Scenario {
     /// Each with its command-line option, except the default.
-    pub(crate) const OPTIONS: [(Scenario, &str); 6] = [
+    pub(crate) const OPTIONS: [(Scenario, &str); 7] = [
+        (Scenario::Degraded, "--degraded"),
         (Scenario::Pipelines, "--pipelines"),
         (Scenario::Liveness, "--liveness"),
         (Scenario::Scripts, "--scripts"),
@@ -363,6 +366,7 @@ pub(crate) fn run(seed: u64, scenario: Scenario) -> Result<String, String> {
         .map_err(|error| error.to_string())?;
     match scenario {
         Scenario::RandomFaults | Scenario::Pipelines => runtime.block_on(live(seed, scenario)),
+        Scenario::Degraded => runtime.block_on(degraded::run(seed)),
         Scenario::Liveness => runtime.block_on(liveness::run(seed)),
         Scenario::Scripts => runtime.block_on(scripts::run(seed, discards)),
         Scenario::Shards => runtime.block_on(shards::run(seed, shards::Plan::Faults)),

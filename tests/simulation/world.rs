@@ -57,6 +57,7 @@ struct Member {
     clock: Arc<WallClock>,
     /// How long each job of its engine is delayed.
     slow_store_ms: Arc<AtomicU64>,
+    slow_apply_ms: Arc<AtomicU64>,
     running: Option<Running>,
     /// Truncations of its log until now.
     truncations: u64,
@@ -89,6 +90,7 @@ pub(crate) struct World {
     pub(crate) crashes_with_deltas: u64,
     /// See [`Tasks::job_time`].
     pub(crate) job_time: Duration,
+    pub(crate) max_log_bytes: u64,
     /// The member that was last reconnected or resumed. It may still believe that it leads.
     pub(crate) back: watch::Sender<usize>,
     _temp: tempfile::TempDir,
@@ -157,6 +159,7 @@ impl World {
                 offset_us: AtomicI64::new(0),
             }),
             slow_store_ms: Arc::default(),
+            slow_apply_ms: Arc::default(),
             running: None,
             truncations: 0,
             compared: 0,
@@ -176,6 +179,7 @@ impl World {
             faults: 0,
             crashes_with_deltas: 0,
             job_time: Duration::ZERO,
+            max_log_bytes: 6000,
             back: watch::Sender::new(0),
             _temp: temp,
         }
@@ -194,6 +198,7 @@ impl World {
             workers: Arc::new(Tasks {
                 random: random.clone(),
                 slow_store_ms: member.slow_store_ms.clone(),
+                slow_apply_ms: member.slow_apply_ms.clone(),
                 job_time: self.job_time,
             }),
             clock: member.clock.clone(),
@@ -215,7 +220,7 @@ impl World {
                 value_bytes_max: 1 << 20,
                 group_bytes_max: 2 << 20,
             },
-            max_log_bytes: 6000,
+            max_log_bytes: self.max_log_bytes,
             // Small enough that reads cause evictions.
             read_cache_bytes: 4 << 10,
             // The smallest budget, so that checkpoints come all the time.
@@ -367,6 +372,7 @@ impl World {
         self.wires.heal();
         for member in &self.members {
             member.slow_store_ms.store(0, Ordering::Relaxed);
+            member.slow_apply_ms.store(0, Ordering::Relaxed);
             member.log.lock().unwrap().delay = Duration::ZERO;
         }
     }
@@ -380,6 +386,11 @@ impl World {
         say!("the engine of {} takes {delay:?} per job", name(n));
         let ms = delay.as_millis() as u64;
         self.members[n].slow_store_ms.store(ms, Ordering::Relaxed);
+    }
+
+    pub(crate) fn delay_apply(&self, n: usize, delay: Duration) {
+        let ms = delay.as_millis() as u64;
+        self.members[n].slow_apply_ms.store(ms, Ordering::Relaxed);
     }
 
     /// A member that takes itself for the leader.

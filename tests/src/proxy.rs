@@ -39,6 +39,12 @@ pub enum Trouble {
     Latency(Duration),
     /// One in this many chunks is lost, which breaks the connection.
     Lossy(u32),
+    /// A connection stops at its first chunk of this many bytes, as with a wrong MTU.
+    LosesFrom(usize),
+    /// The node can open no connection on this link. Those that are open go on.
+    NoNewConnections,
+    /// The connections that the node opens on this link fail, old and new. The peer's own go on.
+    ClosedPort,
 }
 
 /// The most bytes that are forwarded at a time.
@@ -139,19 +145,30 @@ impl Wires {
         let to = *node.lock().unwrap();
         // The first frame of a connection is never delayed or lost.
         let is_raft = first[KIND_AT] != REQUESTS;
-        self.wait(from, to, is_raft);
+        if let Some(Trouble::NoNewConnections | Trouble::ClosedPort) = self.wait(from, to, is_raft)
+        {
+            return Ok(());
+        }
         let mut acceptor = TcpStream::connect(("127.0.0.1", port))?;
         dialer.set_nodelay(true)?;
         acceptor.set_nodelay(true)?;
         acceptor.write_all(&first)?;
         let (back_from, back_to) = (acceptor.try_clone()?, dialer.try_clone()?);
         let wires = self.clone();
-        std::thread::spawn(move || wires.carry(back_from, back_to, to, from, is_raft));
-        self.carry(dialer, acceptor, from, to, is_raft);
+        std::thread::spawn(move || wires.carry(back_from, back_to, to, from, is_raft, false));
+        self.carry(dialer, acceptor, from, to, is_raft, true);
         Ok(())
     }
 
-    fn carry(&self, source: TcpStream, mut sink: TcpStream, from: Id, to: Id, is_raft: bool) {
+    fn carry(
+        &self,
+        source: TcpStream,
+        mut sink: TcpStream,
+        from: Id,
+        to: Id,
+        is_raft: bool,
+        is_dialer: bool,
+    ) {
         let (arrivals, arrived) = mpsc::sync_channel(CHUNKS_IN_FLIGHT);
         std::thread::scope(|scope| {
             let mut reader = &source;
@@ -175,6 +192,15 @@ impl Wires {
                         std::thread::sleep(delay.saturating_sub(at.elapsed()))
                     }
                     Some(Trouble::Lossy(of)) if number.is_multiple_of(of) => break,
+                    Some(Trouble::ClosedPort) if is_dialer => break,
+                    Some(Trouble::LosesFrom(size)) if chunk.len() >= size => {
+                        let troubles = self.troubles.lock().unwrap();
+                        drop(
+                            self.changed.wait_while(troubles, |now| {
+                                now.get(&(from, to)).copied() == trouble
+                            }),
+                        );
+                    }
                     _ => {}
                 }
                 let latency = *self.latency.lock().unwrap();

@@ -61,6 +61,12 @@ impl<S: Service> Host for Adapter<S> {
         self.0.export(options).await
     }
 
+    fn has_failing_links(&self) -> bool {
+        self.0
+            .as_node()
+            .is_some_and(|node| node.has_failing_links())
+    }
+
     fn hang(&self) -> Option<Hang> {
         self.0.as_node()?.hang()
     }

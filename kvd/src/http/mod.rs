@@ -1,4 +1,4 @@
-//! The read-only HTTP listener: probes, metrics and the status page. It never serves keys or values.
+//! The HTTP listener: probes, metrics and the status page. It never serves keys or values.
 
 mod exposition;
 mod metrics;

@@ -12,6 +12,9 @@ use crate::server::RespServer;
 
 pub(super) type Response = hyper::Response<String>;
 
+/// The only path that changes anything. A grant stops nothing, so it needs no login, like the probes.
+const STOP_GRANT: &str = "/v1/stop-grant";
+
 const SCRIPT: &str = "text/javascript; charset=utf-8";
 
 /// The files of the status page: path, content type and content.
@@ -42,6 +45,9 @@ pub(super) struct Routes {
 
 impl Routes {
     pub(super) async fn respond(&self, request: &Parts, client: &str) -> Response {
+        if request.method == Method::POST && request.uri.path() == STOP_GRANT {
+            return probe(self.node.grant_stop().await);
+        }
         if ![Method::GET, Method::HEAD].contains(&request.method) {
             let refusal = text(StatusCode::METHOD_NOT_ALLOWED, "this port is read-only");
             return with_header(refusal, header::ALLOW, "GET, HEAD");
@@ -49,11 +55,7 @@ impl Routes {
         match request.uri.path() {
             "/livez" => probe(self.node.check_live()),
             "/readyz" => probe(self.node.check_ready().await),
-            "/stopz" if self.node.cluster_status().await.needs_this_node() => text(
-                StatusCode::SERVICE_UNAVAILABLE,
-                "the quorum needs this node",
-            ),
-            "/stopz" => text(StatusCode::OK, "ok"),
+            "/stopz" => probe(self.node.check_stop().await),
             _ if !self.admits(request, client).await => {
                 let reason = "give the name and password of a user who may run INFO";
                 let refusal = text(StatusCode::UNAUTHORIZED, reason);
@@ -87,17 +89,17 @@ impl Routes {
     }
 }
 
-fn probe(checked: Result<(), &str>) -> Response {
+fn probe(checked: Result<(), impl ToString>) -> Response {
     match checked {
         Ok(()) => text(StatusCode::OK, "ok"),
-        Err(reason) => text(StatusCode::SERVICE_UNAVAILABLE, reason),
+        Err(reason) => text(StatusCode::SERVICE_UNAVAILABLE, &reason.to_string()),
     }
 }
 
 /// The response to a probe while the node starts. Other requests wait.
 pub(super) fn while_starting(request: &Parts) -> Option<Response> {
     match request.uri.path() {
-        "/livez" | "/stopz" => Some(text(StatusCode::OK, "ok")),
+        "/livez" | "/stopz" | STOP_GRANT => Some(text(StatusCode::OK, "ok")),
         "/readyz" => Some(text(
             StatusCode::SERVICE_UNAVAILABLE,
             "the node is starting",

@@ -1,16 +1,7 @@
 //! The verdict on a cluster: what makes it degraded, in words.
 
 use super::shards::ShardsStatus;
-use super::status::{ClusterStatus, Health, Member, Role};
-
-/// A member that is more entries behind than this makes the cluster degraded.
-const HEALTHY_LAG_MAX: u64 = 5000;
-
-/// Shorter syncs are never slow.
-const SLOW_SYNC_MS: u64 = 100;
-
-/// One disk is slower than another if it takes this many times as long.
-const SLOWER_FACTOR: u64 = 4;
+use super::status::{Health, Member, Role};
 
 /// An archive is behind at this multiple of `--archive-max-lag`, as for the alert.
 const ARCHIVE_LAGS_MAX: u64 = 3;
@@ -37,15 +28,19 @@ impl Health {
                      linearizable reads wait."
                 ),
             };
-            let hangs: Vec<_> = members.iter().filter_map(Member::hang).collect();
-            if !hangs.is_empty() {
-                summary += &format!(" Also, {}.", hangs.join("; "));
+            // The count has covered those that are merely unreachable.
+            let faults: Vec<_> = members
+                .iter()
+                .filter(|member| member.reachable || member.details.disk_hang.is_some())
+                .filter_map(|member| member.fault.clone())
+                .collect();
+            if !faults.is_empty() {
+                summary += &format!(" Also, {}.", faults.join("; "));
             }
             return (Health::NoQuorum, summary);
         }
         let mut problems = shards.map_or(Vec::new(), ShardsStatus::problems);
-        problems.extend(members.iter().filter_map(Member::problem));
-        problems.extend(slow_disks(members));
+        problems.extend(members.iter().filter_map(|member| member.fault.clone()));
         problems.extend(members.iter().filter_map(Member::overload));
         problems.extend(archive_problems(members));
         problems.extend(members.iter().filter_map(Member::backup_problem));
@@ -64,26 +59,6 @@ impl Health {
     }
 }
 
-impl ClusterStatus {
-    /// Whether a stop of this node would end the quorum, until another voter has recovered. One or
-    /// two voters can never spare one, so they have nothing to wait for.
-    pub(crate) fn needs_this_node(&self) -> bool {
-        let (reached, all, needed) = count_voters(&self.members);
-        let voters = self.members.iter().filter(|it| it.role != Role::Learner);
-        let others: Vec<_> = voters.filter(|voter| voter.name != self.node).collect();
-        // Replicas fill up together, and a restart may be what gives them space.
-        let is_low = self
-            .members
-            .iter()
-            .any(|it| it.name == self.node && it.is_low());
-        let can_serve =
-            |it: &Member| it.problem().is_none() || is_low && it.is_low() && it.hang().is_none();
-        let healthy = others.iter().filter(|it| can_serve(it)).count();
-        let is_voter = others.len() < all;
-        is_voter && all > needed && reached >= needed && healthy < needed
-    }
-}
-
 /// Whether the reachable voters are enough to elect a leader.
 pub(crate) fn reaches_majority(members: &[Member]) -> bool {
     let (reached, _, needed) = count_voters(members);
@@ -99,22 +74,6 @@ fn count_voters(members: &[Member]) -> (usize, usize, usize) {
         all,
         all / 2 + 1,
     )
-}
-
-/// Disks that are all equally slow are no fault of one member.
-fn slow_disks(members: &[Member]) -> impl Iterator<Item = String> {
-    let times = members
-        .iter()
-        .filter_map(|member| Some((member.details.log_sync_ms?, &member.name)));
-    let quickest = times.clone().map(|(ms, _)| ms).min().unwrap_or(0);
-    times
-        .filter(move |(ms, _)| is_slower(*ms, quickest))
-        .map(|(ms, name)| format!("the disk of {name} is slow: a sync takes {ms} ms"))
-}
-
-/// Whether a disk whose syncs take `ms` is at fault beside one whose syncs take `other_ms`.
-pub(crate) fn is_slower(ms: u64, other_ms: u64) -> bool {
-    ms >= SLOW_SYNC_MS && ms / SLOWER_FACTOR >= other_ms
 }
 
 /// The leader writes the archive, so its view counts. Any member must be able to take over.
@@ -185,35 +144,12 @@ impl Member {
     fn refill_problem(&self) -> Option<String> {
         self.details.index_refill.as_ref()?.problem()
     }
-
-    fn is_low(&self) -> bool {
-        self.details.disk.is_some_and(|disk| disk.low)
-    }
-
-    fn hang(&self) -> Option<String> {
-        let hang = self.details.disk_hang.as_ref()?;
-        Some(format!("the disk of {} hangs: {hang}", self.name))
-    }
-
-    fn problem(&self) -> Option<String> {
-        let name = &self.name;
-        if let Some(hang) = self.hang() {
-            Some(hang)
-        } else if !self.reachable {
-            Some(format!("{name} is unreachable"))
-        } else if self.is_low() {
-            Some(format!("{name} is short of disk space"))
-        } else {
-            let lag = self.lag.filter(|lag| *lag > HEALTHY_LAG_MAX)?;
-            Some(format!("{name} is {lag} entries behind"))
-        }
-    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::metrics::status::{ArchiveStatus, Details, Disk};
+    use crate::metrics::status::{ArchiveStatus, Details};
 
     /// `b` leads, and all archive without a problem.
     fn members() -> [Member; 3] {
@@ -238,6 +174,8 @@ mod tests {
             client_addr: String::new(),
             raft_addr: String::new(),
             lag: None,
+            lag_ms: None,
+            fault: None,
             details: Details {
                 version: Some("0.4.0".to_owned()),
                 archive: Some(archive.clone()),
@@ -265,26 +203,6 @@ mod tests {
             (b.reachable, c.reachable) = (false, false)
         });
         assert!(two_down.starts_with("No quorum"));
-    }
-
-    #[test]
-    fn a_node_does_not_wait_for_space_that_it_lacks_too() {
-        for (low, waits) in [("", false), ("b", true), ("abc", false)] {
-            let mut members = members();
-            for member in &mut members {
-                member.details.disk = Some(Disk {
-                    used_bytes: 0,
-                    free_bytes: 0,
-                    low: low.contains(&member.name),
-                });
-            }
-            let status = serde_json::json!({
-                "cluster_id": "", "node": "a", "health": "degraded", "summary": "", "quorum": true,
-                "term": 1, "commit_index": 1, "members": members, "elections": [],
-            });
-            let status: ClusterStatus = serde_json::from_value(status).unwrap();
-            assert_eq!(status.needs_this_node(), waits, "{low}");
-        }
     }
 
     #[test]
@@ -319,7 +237,10 @@ mod tests {
                 "Degraded: b runs without --archive.",
             ),
             (
-                |[a, ..]| (a.reachable, a.details) = (false, Details::default()),
+                |[a, ..]| {
+                    a.details = Details::default();
+                    a.fault = Some("a is unreachable".into());
+                },
                 "Degraded: a is unreachable.",
             ),
             (

@@ -44,7 +44,7 @@ pub struct ClusterStatus {
 #[serde(rename_all = "snake_case")]
 pub enum Health {
     Healthy,
-    /// There is a quorum, but a member is unreachable or far behind, or its disk, a shard,
+    /// There is a quorum, but a member has a fault, or a shard,
     /// the archive, a member's backups or the refill of an index have a problem.
     Degraded,
     NoQuorum,
@@ -64,6 +64,10 @@ pub struct Member {
     pub raft_addr: String,
     /// Committed entries that it has not applied or, if it does not say, not received.
     pub lag: Option<u64>,
+    /// How long ago another member applied the first entry that this one has not.
+    pub lag_ms: Option<u64>,
+    /// What is wrong with it, as a clause of the summary.
+    pub fault: Option<String>,
     #[serde(flatten)]
     pub details: Details,
 }

@@ -11,6 +11,7 @@ use kvd_core::pubsub::Message;
 use kvd_core::resp::Reply;
 use kvd_core::storage::Limits;
 
+use super::judge::report::Fitness;
 use super::types::JoinRequest;
 use crate::metrics::status::Hang;
 use crate::raft::codec::{Malformed, Reader, put_list};
@@ -38,6 +39,10 @@ pub(super) enum Request {
     Status,
     /// Asks how well the member could lead.
     Fitness,
+    /// Delivers the sender's report, and asks for the receiver's. From release 0.6.0.
+    Report(Box<Fitness>),
+    /// Tests the link. The response repeats the padding. From release 0.6.0.
+    Probe(Bytes),
     /// Reports that the sender's disk hangs, or no longer does. The sender may be unable to answer
     /// requests meanwhile.
     Hang(Option<Hang>),
@@ -154,6 +159,8 @@ const SHARD: u8 = 30;
 const HANG: u8 = 31;
 const FORWARD_ALONE: u8 = 32;
 const CLIENT_GONE: u8 = 33;
+const REPORT: u8 = 34;
+const PROBE: u8 = 35;
 
 /// [`Request::Status`] travels as a `Stand` for this term. Release 0.1.0 answers that quietly, but
 /// logs a warning for each request of an unknown kind.
@@ -234,6 +241,15 @@ impl Request {
                 out.push(HANG);
                 let json = serde_json::to_vec(hang).expect("plain data serializes");
                 codec::put_blob(&mut out, &json);
+            }
+            Request::Report(fitness) => {
+                out.push(REPORT);
+                let json = serde_json::to_vec(fitness).expect("plain data serializes");
+                codec::put_blob(&mut out, &json);
+            }
+            Request::Probe(padding) => {
+                out.push(PROBE);
+                codec::put_blob(&mut out, padding);
             }
             Request::Limits => out.push(LIMITS),
             Request::Publish { messages } => {
@@ -319,6 +335,10 @@ impl Request {
             HANG => Request::Hang(
                 serde_json::from_slice(&r.blob("request")?).or(Err(Malformed("request")))?,
             ),
+            REPORT => Request::Report(
+                serde_json::from_slice(&r.blob("request")?).or(Err(Malformed("request")))?,
+            ),
+            PROBE => Request::Probe(r.blob("request")?),
             LIMITS => Request::Limits,
             PUBLISH => {
                 let messages = r.list("request", |r| {
@@ -508,6 +528,8 @@ mod tests {
             Request::Status,
             Request::Fitness,
             Request::Hang(None),
+            Request::Report(Box::default()),
+            Request::Probe("padding".into()),
             Request::Join(JoinRequest {
                 name: "node1".to_owned(),
                 raft_addr: "h:1".to_owned(),

@@ -5,6 +5,7 @@
 mod core;
 mod disk;
 pub(crate) mod error;
+mod judge;
 mod lifecycle;
 mod membership;
 mod messages;
@@ -38,6 +39,7 @@ use tokio::time::timeout;
 
 use self::core::Leadership;
 pub use self::error::StartError;
+use self::judge::StopRefusal;
 use self::lifecycle::Lifecycle;
 pub use self::membership::JOIN_INTENTS;
 use self::port::PeerPort;
@@ -475,16 +477,39 @@ impl Node {
     }
 
     /// Checks that a linearizable read would succeed now. The error reveals no names or addresses.
-    pub(crate) async fn check_ready(&self) -> Result<(), &'static str> {
+    pub(crate) async fn check_ready(&self) -> Result<(), String> {
         if self.lifecycle.stopping.current() {
-            return Err("stopping");
+            return Err("stopping".to_owned());
         }
         let services = self.lifecycle.services().ok_or("no cluster")?;
         // A restored copy is fenced too, but waits for an operator who must be able to reach it.
         if self.routing().shared().is_some_and(|it| it.is_replaced) {
-            return Err("replaced");
+            return Err("replaced".to_owned());
         }
         services.reporter.check_ready().await
+    }
+
+    pub(crate) fn has_failing_links(&self) -> bool {
+        self.serving()
+            .is_ok_and(|services| services.reporter.has_failing_links())
+    }
+
+    /// Fails while a stop of this node would end the quorum. It changes nothing.
+    pub(crate) async fn check_stop(&self) -> Result<(), StopRefusal> {
+        match self.serving() {
+            Ok(services) if services.reporter.stop_refusal().await == Some(StopRefusal::Needed) => {
+                Err(StopRefusal::Needed)
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Takes the cluster's one grant to stop.
+    pub(crate) async fn grant_stop(&self) -> Result<(), StopRefusal> {
+        match self.serving() {
+            Ok(services) => services.reporter.grant_stop().await,
+            Err(_) => Ok(()),
+        }
     }
 
     /// Asks all members for their state. Takes at most three seconds.

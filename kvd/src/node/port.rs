@@ -159,6 +159,11 @@ impl PeerPort {
             },
             Request::Status => services.reporter.answer_status(),
             Request::Fitness => core.answer_fitness(),
+            Request::Report(fitness) => {
+                core.receive_fitness(asker, *fitness, Duration::ZERO);
+                core.answer_fitness()
+            }
+            Request::Probe(padding) => Response::Reply(Reply::Bulk(padding)),
             Request::Hang(hang) => {
                 core.vitals.record(asker, hang);
                 Response::Reply(Reply::Ok)

@@ -21,6 +21,8 @@ use super::types::LogId;
 #[derive(Debug, Default)]
 pub struct Standing {
     term: AtomicU64,
+    /// This node sends no entries as the leader of a term below this one.
+    abdicated_below: AtomicU64,
     committed: Mutex<Option<LogId>>,
     wanted: watch::Sender<()>,
     restraint: Mutex<Restraint>,
@@ -128,6 +130,19 @@ impl Standing {
     pub(crate) fn begin_handover(&self) -> Handover<'_> {
         self.restraint.locked().handovers += 1;
         Handover(self)
+    }
+
+    pub(crate) fn is_handing_over(&self) -> bool {
+        self.restraint.locked().handovers > 0
+    }
+
+    /// Ends replication for a term whose transfer has begun. Raft never resumes such a term.
+    pub(crate) fn abdicate(&self, term: u64) {
+        self.abdicated_below.fetch_max(term + 1, SeqCst);
+    }
+
+    pub(crate) fn has_abdicated(&self, term: u64) -> bool {
+        term < self.abdicated_below.load(SeqCst)
     }
 
     pub(crate) fn may_campaign(&self) -> bool {

@@ -75,6 +75,7 @@ impl CutOff {
                 None => self.ride_out_quorum_loss(last_early_id).await,
             }
             self.ride_out_hang().await;
+            self.ride_out_failing_links().await;
             self.close_forsaken_subscribers();
             sleep(POLL).await;
         }
@@ -88,6 +89,20 @@ impl CutOff {
             while sidelined().is_some() {
                 sleep(POLL).await;
             }
+            self.release_clients();
+        }
+    }
+
+    /// Closes the connections of a member that hears the leader, but whose requests keep failing.
+    async fn ride_out_failing_links(&self) {
+        let mut ended = std::pin::pin!(async {
+            while self.host.has_failing_links() && self.host.status().leader.is_some() {
+                sleep(POLL).await;
+            }
+        });
+        if timeout(self.disconnect_after(), &mut ended).await.is_err() {
+            self.strand_clients(self.clients.last_id(), "this node's links fail");
+            ended.await;
             self.release_clients();
         }
     }

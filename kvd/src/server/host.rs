@@ -65,6 +65,8 @@ pub trait Host: Send + Sync + 'static {
     fn status(&self) -> Status;
     /// The call to the node's disk that hangs, if there is one.
     fn hang(&self) -> Option<Hang>;
+    /// Whether the node's requests to other members fail, while those members serve.
+    fn has_failing_links(&self) -> bool;
     /// The node's status with the leader's view of the members. Waits up to `hold` for a leader.
     async fn topology(&self, hold: Duration) -> Result<Status, Reply>;
     /// The members that the leader cannot reach; `None` if it does not answer.
@@ -224,6 +226,7 @@ impl Host for Node {
         fn limits() -> ConfigLimits;
         fn status() -> Status;
         fn hang() -> Option<Hang>;
+        fn has_failing_links() -> bool;
         fn feature_level() -> u16;
         fn set_backend_option(option: &str) -> Result<(), String>;
         fn client_capacity() -> usize;

@@ -5,5 +5,7 @@ pub(crate) mod delays;
 mod directory;
 pub(crate) mod disks;
 mod leaders;
+mod progress;
 mod resolver;
 mod side_files;
+mod stops;

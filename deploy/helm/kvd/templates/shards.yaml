@@ -125,8 +125,8 @@ spec:
             - { name: client, containerPort: 6379 }
             - { name: http, containerPort: 8379 }
             - { name: raft, containerPort: 19000 }
-          # A pod keeps running while the quorum needs it. Thanks to the pause, pods that are
-          # deleted together still see each other, and none waits.
+          # A pod keeps running while the quorum needs it, and pods stop one at a time. The pause
+          # lets the Service stop sending new clients.
           lifecycle:
             preStop:
               exec:

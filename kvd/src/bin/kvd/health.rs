@@ -10,8 +10,8 @@ use crate::Failed;
 use crate::client::{Endpoint, node_access, path_variable};
 use crate::output::{printable, say};
 
-/// Longer than a node takes to find that it has no quorum.
-const TIMEOUT: Duration = Duration::from_secs(5);
+/// Longer than a node takes to ask all members twice.
+const TIMEOUT: Duration = Duration::from_secs(8);
 
 const ASK_AGAIN_AFTER: Duration = Duration::from_millis(500);
 
@@ -28,7 +28,7 @@ pub(crate) struct HealthFlags {
     /// The node's TOML file or redis.conf, for its HTTP address and TLS [env: KVD_CONFIG]
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
-    /// Wait until the cluster can keep its quorum without this node
+    /// Wait until the cluster can keep its quorum without this node, and take its one grant to stop
     #[arg(long)]
     wait_to_stop: bool,
 }
@@ -73,7 +73,7 @@ pub(crate) fn run(flags: &HealthFlags) -> Result<(), Failed> {
 fn wait_to_stop(endpoint: &Endpoint) -> io::Result<()> {
     let (mut missed, mut has_reported) = (0, false);
     loop {
-        match probe(endpoint, "/stopz") {
+        match ask_to_stop(endpoint) {
             Ok(None) => return Ok(()),
             Ok(Some(reason)) => {
                 missed = 0;
@@ -89,9 +89,23 @@ fn wait_to_stop(endpoint: &Endpoint) -> io::Result<()> {
     }
 }
 
+/// Why the node must stay; `None` if it has the grant to stop.
+fn ask_to_stop(endpoint: &Endpoint) -> io::Result<Option<String>> {
+    let path = "/v1/stop-grant";
+    let response = ask(endpoint, "POST", path)?;
+    if response.split(' ').nth(1) == Some("405") {
+        // A node of release 0.5.0 has no grants.
+        return probe(endpoint, "/stopz");
+    }
+    refusal_in(&response, path)
+}
+
 /// Why the probe fails; `None` if it passes.
 fn probe(endpoint: &Endpoint, path: &str) -> io::Result<Option<String>> {
-    let response = ask(endpoint, path)?;
+    refusal_in(&ask(endpoint, "GET", path)?, path)
+}
+
+fn refusal_in(response: &str, path: &str) -> io::Result<Option<String>> {
     let body = response.split_once("\r\n\r\n").map(|(_, body)| body.trim());
     match (response.split(' ').nth(1), body) {
         (Some("200"), Some(_)) => Ok(None),
@@ -102,11 +116,11 @@ fn probe(endpoint: &Endpoint, path: &str) -> io::Result<Option<String>> {
     }
 }
 
-fn ask(endpoint: &Endpoint, path: &str) -> io::Result<String> {
+fn ask(endpoint: &Endpoint, method: &str, path: &str) -> io::Result<String> {
     let mut stream = endpoint.connect(TIMEOUT)?.into_stream();
     write!(
         stream,
-        "GET {path} HTTP/1.1\r\nHost: {endpoint}\r\nConnection: close\r\n\r\n"
+        "{method} {path} HTTP/1.1\r\nHost: {endpoint}\r\nConnection: close\r\n\r\n"
     )?;
     stream.flush()?;
     let mut response = Vec::new();

@@ -159,7 +159,10 @@ fn row(member: &Member) -> [String; HEADINGS.len()] {
         Some(member.client_addr.clone()),
         details.engine.clone(),
         details.version.clone(),
-        member.lag.map(|lag| lag.to_string()),
+        member.lag.map(|entries| match member.lag_ms {
+            Some(ms @ 1000..) => format!("{entries}/{}s", ms / 1000),
+            _ => entries.to_string(),
+        }),
         details
             .disk
             .map(|disk| HumanBytes(disk.used_bytes).to_string()),

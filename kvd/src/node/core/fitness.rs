@@ -1,18 +1,18 @@
-//! How well a member could lead. It travels as JSON, so that any version can add to it.
+//! Makes this member's report, asks for those of the others, and gathers them for the judge.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::time::Duration;
 
-use futures_util::future::join_all;
 use kvd_core::resp::Reply;
 use kvd_core::storage::Call;
-use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
-use super::{Core, Leadership};
+use super::{CAUGHT_UP_LAG_MAX, Core, Leadership};
 use crate::config::Values;
 use crate::env::Watched as _;
-use crate::metrics::health::is_slower;
+use crate::node::judge::report::Fitness;
+use crate::node::judge::{Evidence, Observed};
 use crate::node::messages::{Request, Response};
 use crate::raft::transport::RequestClient;
 use crate::raft::{Member, NodeId};
@@ -35,57 +35,6 @@ impl Willingness {
     }
 }
 
-/// How long a member's running or recent calls to its disk take.
-#[derive(Debug, Clone, Copy, Default, Serialize, Deserialize)]
-#[serde(default)]
-pub(in crate::node) struct Waits {
-    pub(in crate::node) log_ms: u64,
-    pub(in crate::node) engine_read_ms: u64,
-    pub(in crate::node) engine_write_ms: u64,
-}
-
-/// The default describes a member of a release before 0.5.0, which says nothing.
-#[derive(Debug, Clone, Copy, Default, Serialize, Deserialize)]
-#[serde(default)]
-pub(in crate::node) struct Fitness {
-    /// The usual time of a sync of its log.
-    pub(in crate::node) sync_ms: Option<u64>,
-    pub(in crate::node) waits: Waits,
-    /// Its disk hangs or is nearly full, its engine is being rewritten, or it is stopping.
-    pub(in crate::node) is_impaired: bool,
-    /// It has recently handed leadership over because of its disk.
-    pub(in crate::node) is_on_probation: bool,
-    /// Its `replica-priority` is 0.
-    pub(in crate::node) declines: bool,
-    pub(in crate::node) applied: Option<u64>,
-    /// It is connected to a majority of voters that have reported no hang.
-    pub(in crate::node) has_majority: bool,
-    /// The term that it leads.
-    pub(in crate::node) leads: Option<u64>,
-}
-
-impl Fitness {
-    /// Whether its syncs are so slow that `other` should lead instead.
-    pub(in crate::node) fn is_slower_than(&self, other: &Fitness) -> bool {
-        let times = self.sync_ms.zip(other.sync_ms);
-        times.is_some_and(|(own, other)| is_slower(own, other))
-    }
-
-    /// Whether it would not be slower even at half its speed. The margin keeps leadership from
-    /// moving back and forth.
-    pub(in crate::node) fn keeps_up_with(&self, other: &Fitness) -> bool {
-        let sync_ms = self.sync_ms.map(|ms| ms.saturating_mul(2));
-        !Fitness { sync_ms, ..*self }.is_slower_than(other)
-    }
-
-    pub(in crate::node) fn has_long_syncs(&self) -> bool {
-        self.sync_ms.is_some_and(|ms| is_slower(ms, 0))
-    }
-}
-
-/// The members that have answered.
-pub(in crate::node) type Survey = BTreeMap<NodeId, Fitness>;
-
 impl Core {
     /// The calls inside the engine, each with a number that changes with its progress.
     pub(in crate::node) fn engine_calls(&self) -> Vec<(Call, u64)> {
@@ -100,6 +49,15 @@ impl Core {
     }
 
     pub(in crate::node) fn fitness(&self) -> Fitness {
+        let applied = self.machine.progress().current();
+        let has_leader = self.has_leader();
+        let mut progress = self.board.progress(applied.index);
+        progress.applied_term = applied.term;
+        progress.hang = self.vitals.hang();
+        progress.claims_stop |= self.willingness.is_stopping.load(Relaxed);
+        if has_leader {
+            progress.leaderless_ms = 0;
+        }
         Fitness {
             sync_ms: Some(self.log.activity().usual_flush_time().as_millis() as u64),
             waits: self.vitals.waits(),
@@ -109,14 +67,15 @@ impl Core {
                 || self.willingness.is_stopping.load(Relaxed),
             is_on_probation: self.vitals.is_on_probation(),
             declines: self.willingness.declines.load(Relaxed),
-            applied: Some(self.machine.progress().current().index),
+            applied: Some(applied.index),
+            progress: Some(progress),
             has_majority: self.is_majority(|id| {
                 let link = |member: Member| self.peers.connected_for(id, &member.raft_addr);
                 id == self.id
                     || self.vitals.hang_of(id).is_none() && self.member(id).and_then(link).is_some()
             }),
             leads: match self.leadership() {
-                Leadership::Mine { term } if self.has_leader() => Some(term),
+                Leadership::Mine { term } if has_leader => Some(term),
                 _ => None,
             },
         }
@@ -127,21 +86,92 @@ impl Core {
         Response::Reply(Reply::bulk(json))
     }
 
-    /// Asks the other voters for their fitness.
-    pub(in crate::node) async fn survey(&self, peers: &RequestClient, deadline: Instant) -> Survey {
-        let others = self.voters().into_iter().filter(|id| *id != self.id);
-        let asked = others.map(|id| async move {
-            let member = self.member(id)?;
-            let patience = deadline.saturating_duration_since(Instant::now());
-            let asked = peers.call(id, &member.raft_addr, Request::Fitness.encode(), patience);
-            match self.understand(asked.await).ok()? {
-                Response::Reply(Reply::Bulk(json)) => {
-                    Some((id, serde_json::from_slice(&json).ok()?))
+    /// How long ago another member applied the first entry that this one has not.
+    pub(in crate::node) fn lag_ms(&self) -> u64 {
+        self.board.lag_ms(self.machine.progress().current().index)
+    }
+
+    /// A report counts for this long, so that one lost message changes no verdict.
+    pub(in crate::node) fn report_lifetime(&self) -> Duration {
+        3 * self.peer_timeout()
+    }
+
+    /// Takes a member's report, which is at most `age` old.
+    pub(in crate::node) fn receive_fitness(&self, from: NodeId, fitness: Fitness, age: Duration) {
+        if self.member(from).is_none() {
+            return;
+        }
+        if let Some(progress) = &fitness.progress {
+            self.vitals.record(from, progress.hang.clone());
+        }
+        self.board.receive(from, fitness, age);
+    }
+
+    /// Sends a member a `request` that it answers with its report. `None` if it does not.
+    pub(in crate::node) async fn fetch_fitness(
+        &self,
+        peers: &RequestClient,
+        id: NodeId,
+        request: &Request,
+        patience: Duration,
+    ) -> Option<()> {
+        let member = self.member(id)?;
+        let began = Instant::now();
+        let answer = peers
+            .call(id, &member.raft_addr, request.encode(), patience)
+            .await;
+        let fitness = match self.understand(answer).ok()? {
+            Response::Reply(Reply::Bulk(json)) => serde_json::from_slice(&json).ok()?,
+            Response::Stands => Fitness::default(),
+            _ => return None,
+        };
+        self.receive_fitness(id, fitness, began.elapsed());
+        Some(())
+    }
+
+    /// What this node knows about all members without asking them.
+    pub(in crate::node) fn evidence(&self) -> Evidence {
+        let status = self.status();
+        let recent_ms = self.peer_timeout().as_millis() as u64;
+        let mut members = BTreeMap::new();
+        for member in &status.members {
+            let mut observed = Observed {
+                is_voter: member.voter,
+                ..Observed::default()
+            };
+            if member.id == self.id {
+                observed.report = Some(self.fitness());
+                observed.lag_ms = self.lag_ms();
+                observed.hang = self.vitals.hang();
+            } else {
+                if let Some(received) = self.board.report_of(member.id, self.report_lifetime()) {
+                    observed.report = Some(received.fitness);
+                    observed.lag_ms = received.lag_ms;
                 }
-                Response::Stands => Some((id, Fitness::default())),
-                _ => None,
+                observed.hang = self.vitals.hang_of(member.id);
+                observed.is_heard =
+                    !member.is_down && member.heard_ms.is_some_and(|ms| ms < recent_ms);
+                observed.matched = member.matched;
+                observed.holds_log = observed.is_heard
+                    && member
+                        .matched
+                        .is_some_and(|matched| matched + CAUGHT_UP_LAG_MAX >= status.last_log);
             }
+            members.insert(member.id, observed);
+        }
+        let claims = members.iter().filter_map(|(id, member)| {
+            // A sidelined leader no longer reports its term, but has yet to hand over.
+            let term = if *id == self.id {
+                self.term_led_by_raft()
+            } else {
+                member.report.as_ref()?.leads
+            };
+            Some((term.filter(|term| *term >= status.term)?, *id))
         });
-        join_all(asked).await.into_iter().flatten().collect()
+        Evidence {
+            leader: claims.max().map(|(_, id)| id),
+            members,
+            election_timeout_ms: self.settings.election_timeout.as_millis() as u64,
+        }
     }
 }

@@ -1,8 +1,10 @@
 //! A node's Raft instance, log and state machine. They live from the opening of the data directory
 //! until the node stops or joins another cluster. The parts sit above it, and it knows none of them.
 
+mod board;
 pub(super) mod fitness;
 mod status;
+mod timeline;
 mod transfer;
 pub(super) mod vitals;
 
@@ -24,10 +26,12 @@ use openraft::type_config::async_runtime::watch::WatchReceiver as _;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
 
+use self::board::ProgressBoard;
 use self::fitness::Willingness;
 pub(super) use self::transfer::CAUGHT_UP_LAG_MAX;
 use self::vitals::{Sidelined, Vitals};
 use super::disk::DiskGuard;
+use super::judge::BEHIND_MS;
 use super::messages::{Request, Response};
 use super::setup::OnFatal;
 use super::timeouts::peer_timeout;
@@ -47,6 +51,9 @@ const ALONE_SYNCED_MAX: usize = 64 << 10;
 
 /// The same for a follower. It is lower because a follower has the next entries to read meanwhile.
 const FOLLOWER_SYNCED_MAX: usize = 4 << 10;
+
+/// A member that lacks more entries has a backlog, and not only a long command.
+const LONG_APPLY_ENTRIES_MAX: u64 = 4;
 
 /// The leader, as far as this node knows.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -88,6 +95,7 @@ pub(super) struct Core {
     pub(super) slot: RaftSlot,
     pub(super) disk: Arc<DiskGuard>,
     pub(super) vitals: Vitals,
+    pub(super) board: ProgressBoard,
     pub(super) willingness: Arc<Willingness>,
     /// The commit index at startup. Local reads wait until it is applied.
     pub(super) recover_to: u64,
@@ -318,7 +326,7 @@ impl Core {
         Some(*reached)
     }
 
-    /// As [`Self::applied`], but a long apply extends the deadline.
+    /// As [`Self::applied`], but a long apply extends the deadline, unless it is part of a backlog.
     pub(super) async fn readable(
         &self,
         index: u64,
@@ -326,7 +334,9 @@ impl Core {
     ) -> Option<ApplyProgress> {
         loop {
             let applied = self.applied(index, deadline).await;
-            if applied.is_some() || !self.is_in_long_apply() {
+            let missing = index.saturating_sub(self.machine.progress().current().index);
+            let has_backlog = missing > LONG_APPLY_ENTRIES_MAX && self.lag_ms() >= BEHIND_MS;
+            if applied.is_some() || !self.is_in_long_apply() || has_backlog {
                 return applied;
             }
             deadline = Instant::now() + self.peer_timeout();
@@ -399,6 +409,16 @@ impl Core {
     pub(super) fn busy_or(&self, otherwise: fn() -> Reply) -> Reply {
         self.long_command()
             .map_or_else(otherwise, outcome::busy_with)
+    }
+
+    /// The error for a read that has waited in vain for this node to apply.
+    pub(super) fn behind_or(&self, otherwise: fn() -> Reply) -> Reply {
+        let lag_ms = self.lag_ms();
+        let is_cause = lag_ms >= BEHIND_MS || lag_ms >= 1000 && self.long_command().is_none();
+        if is_cause && self.has_leader() {
+            return outcome::behind(lag_ms / 1000);
+        }
+        self.busy_or(otherwise)
     }
 
     /// The longest round trip that lets a heartbeat's answer arrive within the election timeout.

@@ -172,10 +172,20 @@ impl Core {
         }
     }
 
-    /// The members that this node cannot reach as the leader.
+    /// The members that this node cannot reach as the leader, and those that clients should avoid.
     pub(in crate::node) fn absent(&self) -> Vec<NodeId> {
         let members = self.status().members.into_iter();
-        let absent = members.filter(|member| member.is_down);
-        absent.map(|member| member.id).collect()
+        let down: Vec<_> = members
+            .filter(|member| member.is_down)
+            .map(|member| member.id)
+            .collect();
+        let mut absent = self.board.verdict().avoided.clone();
+        absent.extend(&down);
+        // The verdict may not know yet that a member is down.
+        if self.is_majority(|id| !absent.contains(&id)) {
+            absent.into_iter().collect()
+        } else {
+            down
+        }
     }
 }

@@ -2,11 +2,13 @@
 
 use std::time::Duration;
 
+use futures_util::future::join_all;
 use kvd_core::crash_point;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::fitness::{Fitness, Survey};
 use super::{Core, Leadership};
+use crate::node::judge::{CURRENT_LAG_MAX_MS, judge};
+use crate::node::messages::Request;
 use crate::raft::NodeId;
 
 /// A member has caught up when it lacks at most this many entries.
@@ -14,11 +16,14 @@ pub(in crate::node) const CAUGHT_UP_LAG_MAX: u64 = 1024;
 
 const RETRY_AFTER: Duration = Duration::from_millis(50);
 
-/// A member that takes longer to report its fitness is the last choice.
+/// A member that takes longer to report its fitness is a late choice.
 const SURVEY_TIME: Duration = Duration::from_millis(250);
 
 /// Each of the votes may have to wait for a running sync, and then for its own.
 const SYNCS_PER_TRANSFER: u32 = 6;
+
+/// The peer timeouts that the others get for their election after an abdication.
+const ABDICATION_TIMEOUTS: u32 = 4;
 
 impl Core {
     /// Transfers leadership to another member, if this one leads and there is one.
@@ -33,14 +38,11 @@ impl Core {
 
     /// Transfers leadership to a member that holds nearly the whole log and was heard recently.
     pub(in crate::node) async fn hand_over(&self, to: Option<NodeId>) -> Result<(), String> {
-        let survey = match to {
-            Some(_) => Survey::new(),
-            None => self.survey(&self.peers, Instant::now() + SURVEY_TIME).await,
-        };
+        let silent = self.survey(to).await;
         // A new leader does not know its followers' progress yet.
         let deadline = Instant::now() + self.peer_timeout();
         let next = loop {
-            match self.successor(&survey, |id| to.is_none_or(|to| to == id)) {
+            match self.successor(to, &silent) {
                 Some(next) => break next,
                 None if Instant::now() < deadline => sleep(RETRY_AFTER).await,
                 None => {
@@ -51,6 +53,33 @@ impl Core {
                 }
             }
         };
+        self.transfer(next, to).await
+    }
+
+    /// Stops leading, even if `next` cannot receive the log. This node then sends no entries or
+    /// heartbeats and does not campaign, until another member leads or a bounded time has passed.
+    pub(in crate::node) async fn abdicate(&self, term: u64, next: NodeId) {
+        let standing = self.log.standing();
+        let _handover = standing.begin_handover();
+        let mut changes = self.leadership_changes();
+        let replaced = changes.wait_for(|now| matches!(now, Leadership::Other { .. }));
+        let silence = async {
+            // A transfer needs no disk, and stops the heartbeats. It fails only if Raft has stopped.
+            drop(self.raft.trigger().transfer_leader(next).await);
+            sleep(self.settings.election_timeout).await;
+            // Each attempt to send entries would put the followers' election off.
+            standing.abdicate(term);
+            sleep(ABDICATION_TIMEOUTS * self.peer_timeout()).await;
+        };
+        tokio::select! {
+            biased;
+            _ = replaced => {}
+            () = silence => {}
+        }
+    }
+
+    /// Transfers leadership to `next`. It is an error if another member than `to` wins.
+    async fn transfer(&self, next: NodeId, to: Option<NodeId>) -> Result<(), String> {
         let _handover = self.log.standing().begin_handover();
         crash_point!("transfer_before");
         self.raft
@@ -74,28 +103,31 @@ impl Core {
         }
     }
 
-    /// The most suitable next leader among the `eligible` voters that have caught up. Its disk
-    /// counts first, then its priority, then its log.
-    pub(in crate::node) fn successor(
-        &self,
-        survey: &Survey,
-        eligible: impl Fn(NodeId) -> bool,
-    ) -> Option<NodeId> {
-        let status = self.status();
-        let recent_ms = self.peer_timeout().as_millis() as u64;
-        let candidates = status
-            .members
-            .iter()
-            .filter(|member| member.voter && member.id != self.id)
-            .filter(|member| eligible(member.id) && !member.is_down)
-            .filter(|member| member.heard_ms.is_some_and(|ms| ms < recent_ms))
-            .filter_map(|member| Some((member.matched?, member.id)))
-            .filter(|(matched, _)| matched + CAUGHT_UP_LAG_MAX >= status.last_log);
-        let rank = |fitness: &Fitness| {
-            let is_quick = !survey.values().any(|other| fitness.is_slower_than(other));
-            (!fitness.is_impaired, is_quick, !fitness.declines)
-        };
-        let best = candidates.max_by_key(|(matched, id)| (survey.get(id).map(rank), *matched));
-        best.map(|(_, id)| id)
+    /// Renews the report of `only`, or else of all other voters. Returns those that do not answer.
+    async fn survey(&self, only: Option<NodeId>) -> Vec<NodeId> {
+        let others = self
+            .voters()
+            .into_iter()
+            .filter(|id| *id != self.id && only.is_none_or(|only| only == *id));
+        let asked = others.map(|id| async move {
+            let answer = self
+                .fetch_fitness(&self.peers, id, &Request::Fitness, SURVEY_TIME)
+                .await;
+            answer.is_none().then_some(id)
+        });
+        join_all(asked).await.into_iter().flatten().collect()
+    }
+
+    /// The `wanted` voter if it is current, or without a wish the best one.
+    fn successor(&self, wanted: Option<NodeId>, silent: &[NodeId]) -> Option<NodeId> {
+        let mut evidence = self.evidence();
+        for (id, member) in &mut evidence.members {
+            member.is_silent = silent.contains(id);
+        }
+        judge(&evidence).successors.into_iter().find(|id| {
+            wanted.is_none_or(|wanted| {
+                wanted == *id && evidence.members[id].lag_ms < CURRENT_LAG_MAX_MS
+            })
+        })
     }
 }

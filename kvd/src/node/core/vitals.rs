@@ -9,14 +9,14 @@ use std::time::Duration;
 use kvd_core::lock::Locked as _;
 use tokio::time::Instant;
 
-use super::fitness::Waits;
 use crate::metrics::status::Hang;
+use crate::node::judge::report::Waits;
 use crate::raft::NodeId;
 
 /// A member repeats the report of its hang well within this time.
 const REPORT_TIME: Duration = Duration::from_secs(4);
 
-/// After a member has handed over for its disk, its priority does not count for this long. The time
+/// After a member has handed over for a fault, its priority does not count for this long. The time
 /// grows fourfold with each repetition within the memory.
 const PROBATION_MIN: Duration = Duration::from_secs(10);
 const PROBATION_MAX: Duration = Duration::from_secs(640);
@@ -62,7 +62,7 @@ impl Vitals {
             .then(|| self.state.locked().sidelined)?
     }
 
-    pub(super) fn waits(&self) -> Waits {
+    pub(in crate::node) fn waits(&self) -> Waits {
         self.state.locked().waits
     }
 
@@ -77,7 +77,7 @@ impl Vitals {
         self.state.locked().sidelined = sidelined;
     }
 
-    /// Records that this member hands leadership over because of its disk.
+    /// Records that this member hands leadership over because of a fault.
     pub(in crate::node) fn begin_probation(&self) {
         let probation = &mut self.state.locked().probation;
         let last = probation.filter(|(began, _)| began.elapsed() < PROBATION_MEMORY);

@@ -180,6 +180,7 @@ impl Opener {
             slot,
             disk: resources.disk.clone(),
             vitals: Default::default(),
+            board: Default::default(),
             willingness: resources.willingness.clone(),
             recover_to,
             recovered: AtomicBool::new(false),

@@ -237,8 +237,9 @@ impl Lifecycle {
         let mut context = self.context(self.gate());
         Arc::make_mut(&mut context).io = self.setup.watchdog_runtime.clone();
         let landmarks = Landmarks::of(&self.resources.dir.lock())?;
-        let peers = transport::RequestClient::new(context);
-        Ok(Watchdog::new(core.clone(), peers, landmarks))
+        let peers = transport::RequestClient::new(context.clone());
+        let probes = transport::RequestClient::new(context);
+        Ok(Watchdog::new(core.clone(), peers, probes, landmarks))
     }
 
     /// Gives a new cluster its first membership, and waits until this node leads it.

@@ -168,7 +168,7 @@ impl Barrier {
         self.push([Reader { since, done }]);
         // The barrier task enforces the timeout.
         wait.await
-            .unwrap_or_else(|_| Err(self.core.busy_or(no_quorum)))
+            .unwrap_or_else(|_| Err(self.core.behind_or(no_quorum)))
     }
 
     async fn read_local(&self, after: u64) -> Result<Reading, Reply> {
@@ -180,7 +180,7 @@ impl Barrier {
         }
         let deadline = Instant::now() + self.core.settings.hold;
         let progress = self.core.readable(after, deadline).await;
-        let progress = progress.ok_or_else(|| self.core.busy_or(outcome::cluster_down))?;
+        let progress = progress.ok_or_else(|| self.core.behind_or(outcome::cluster_down))?;
         let now_ms = progress.time_ms + progress.at.elapsed().as_millis() as u64;
         self.reading(now_ms)
     }

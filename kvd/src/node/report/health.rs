@@ -1,19 +1,21 @@
-//! Readiness, and the status of the whole cluster.
+//! Readiness, the status of the whole cluster, and grants to stop.
 //!
-//! Both prove the quorum with a read barrier, because Raft's own state names a leader long after
-//! it has lost its majority. The status asks every member directly, so it works without a leader.
+//! Readiness and the status prove the quorum with a read barrier, because Raft's own state names a
+//! leader long after it has lost its majority. The status asks every member directly, so it works
+//! without a leader.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 use derive_new::new;
 use futures_util::future::join_all;
 use kvd_core::lock::Locked as _;
 use kvd_core::resp::Reply;
 use serde::{Deserialize, Serialize};
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, sleep, timeout_at};
 
 use super::throttling::throttling;
 use crate::admission::Admission;
@@ -25,6 +27,8 @@ use crate::metrics::status::{
 };
 use crate::node::core::{Core, Leadership};
 use crate::node::disk::DiskRoom;
+use crate::node::judge::report::Fitness;
+use crate::node::judge::{CURRENT_LAG_MAX_MS, Evidence, Fault, StopRefusal, judge};
 use crate::node::messages::Response;
 use crate::node::peer::status::{ask_status, deadline};
 use crate::node::read::Barrier;
@@ -35,6 +39,12 @@ use crate::node::upkeep::indexes::Indexer;
 use crate::raft::NodeId;
 
 const ELECTIONS_KEPT: usize = 10;
+
+/// A member that has not stopped by then has lost its grant.
+const STOP_GRANT_TIME: Duration = Duration::from_secs(30);
+
+/// Two members that have claimed a stop together each wait up to this long, so that one is first next.
+const STOP_JITTER_MS: u64 = 400;
 
 /// A member's answer to a request for its status.
 #[derive(Default, Serialize, Deserialize)]
@@ -47,6 +57,8 @@ struct Report {
     elections: VecDeque<Election>,
     archive_progress: Option<archive::Progress>,
     room: Option<DiskRoom>,
+    /// `None` up to release 0.5.0.
+    fitness: Option<Fitness>,
 }
 
 /// The status of a node that belongs to no cluster.
@@ -79,21 +91,112 @@ pub(in crate::node) struct Reporter {
     /// The most recent elections, newest first.
     #[new(default)]
     elections: Mutex<VecDeque<Election>>,
+    /// Held while a grant to stop is decided.
+    #[new(default)]
+    granting: tokio::sync::Mutex<()>,
 }
 
 impl Reporter {
     /// Checks that a linearizable read would succeed now. The error reveals no names or addresses.
-    pub(in crate::node) async fn check_ready(&self) -> Result<(), &'static str> {
+    pub(in crate::node) async fn check_ready(&self) -> Result<(), String> {
         let is_hung = |hang: Hang| hang.sidelined || hang.has_blocked_for(self.core.settings.hold);
         if self.core.vitals.hang().is_some_and(is_hung) {
-            return Err("the disk hangs");
+            return Err("the disk hangs".to_owned());
         }
         self.core.status().leader.ok_or("no quorum")?;
+        if self.has_failing_links() {
+            return Err("the links to other members fail".to_owned());
+        }
         let deadline = deadline(&self.core);
         let round = timeout_at(deadline, self.barrier.round()).await;
         let point = round.or(Err("no quorum"))?;
-        let applied = self.core.applied(point.index, deadline).await;
-        applied.map(drop).ok_or("catching up")
+        if self.core.applied(point.index, deadline).await.is_some() {
+            return Ok(());
+        }
+        match self.core.lag_ms() {
+            ..CURRENT_LAG_MAX_MS => Err("catching up".to_owned()),
+            ms => Err(format!("catching up: {} s behind", ms / 1000)),
+        }
+    }
+
+    /// Whether clients should leave this member, although it may still hear the leader.
+    pub(in crate::node) fn has_failing_links(&self) -> bool {
+        let verdict = self.core.board.verdict();
+        verdict.avoided.contains(&self.core.id)
+            && matches!(
+                verdict.faults[&self.core.id],
+                Fault::Isolated | Fault::CutOff
+            )
+    }
+
+    /// Asks all members whether the cluster can spare this one now.
+    pub(in crate::node) async fn stop_refusal(&self) -> Option<StopRefusal> {
+        let (_, evidence) = self
+            .survey(&self.core.status().members, deadline(&self.core))
+            .await;
+        judge(&evidence).must_stay.remove(&self.core.id)
+    }
+
+    /// Lets this member stop, and no other until it has or its grant expires.
+    ///
+    /// The member publishes its claim before it reads those of the others. Of two that ask at once, at
+    /// least one therefore sees the other's. No leader takes part, so an election changes nothing.
+    pub(in crate::node) async fn grant_stop(&self) -> Result<(), StopRefusal> {
+        // A member that has to wait anyway must not hold up another.
+        if let Some(refusal) = self.stop_refusal().await {
+            return Err(refusal);
+        }
+        let _one_at_a_time = self.granting.lock().await;
+        let earlier = self
+            .core
+            .board
+            .claim_stop(Some(Instant::now() + STOP_GRANT_TIME));
+        let Some(refusal) = self.stop_refusal().await else {
+            tracing::info!(within = ?STOP_GRANT_TIME, "this node has a grant to stop");
+            return Ok(());
+        };
+        self.core.board.claim_stop(earlier);
+        sleep(Duration::from_millis(
+            self.core.env.random.next() % STOP_JITTER_MS,
+        ))
+        .await;
+        Err(refusal)
+    }
+
+    /// Asks the `members` for their reports. The evidence has only those that have answered now.
+    async fn survey(
+        &self,
+        members: &[MemberStatus],
+        deadline: Instant,
+    ) -> (Vec<Option<Report>>, Evidence) {
+        let began = Instant::now();
+        let reports = join_all(
+            members
+                .iter()
+                .map(|member| self.report_of(member, deadline)),
+        )
+        .await;
+        let mut evidence = self.core.evidence();
+        for (member, report) in members.iter().zip(&reports) {
+            let observed = evidence.members.entry(member.id).or_default();
+            observed.report = None;
+            let Some(Report {
+                details, fitness, ..
+            }) = report
+            else {
+                continue;
+            };
+            let fitness = fitness.clone().unwrap_or_else(|| Fitness {
+                sync_ms: details.log_sync_ms,
+                applied: details.applied_index,
+                ..Fitness::default()
+            });
+            observed.lag_ms = self.core.board.lag_in(&fitness, began.elapsed());
+            observed.hang.clone_from(&details.disk_hang);
+            observed.is_short_of_space = details.disk.is_some_and(|disk| disk.low);
+            observed.report = Some(fitness);
+        }
+        (reports, evidence)
     }
 
     /// The term, id and name of the leader that Raft names.
@@ -128,12 +231,10 @@ impl Reporter {
         shards: Option<ShardsStatus>,
     ) -> ClusterStatus {
         let (status, deadline) = (self.core.status(), deadline(&self.core));
-        let asked = status
-            .members
-            .iter()
-            .map(|member| self.report_of(member, deadline));
-        let (round, reports) =
-            tokio::join!(timeout_at(deadline, self.barrier.round()), join_all(asked));
+        let asked = self.survey(&status.members, deadline);
+        let (round, (reports, evidence)) =
+            tokio::join!(timeout_at(deadline, self.barrier.round()), asked);
+        let faults = judge(&evidence).faults;
         let leader = self.named_leader().filter(|_| round.is_ok());
         let leader_id = leader.as_ref().map(|(_, id, _)| *id);
         let known = || reports.iter().flatten();
@@ -160,6 +261,12 @@ impl Reporter {
                 client_addr: member.member.client_addr.clone(),
                 raft_addr: member.member.raft_addr.clone(),
                 lag: position.map(|index| commit_index.saturating_sub(index)),
+                lag_ms: details
+                    .applied_index
+                    .map(|_| evidence.members[&member.id].lag_ms),
+                fault: faults
+                    .get(&member.id)
+                    .map(|fault| fault.describe(&member.member.name)),
                 details,
             }
         };
@@ -200,6 +307,7 @@ impl Reporter {
         let (status, clients) = (self.core.status(), &self.metrics.clients);
         let engine = self.core.machine.store().engine();
         let [read, write, other] = clients.latencies().map(|(_, kind)| kind.buckets.to_vec());
+        let fitness = self.core.fitness();
         let members = status.members.iter();
         Report {
             details: Details {
@@ -225,7 +333,7 @@ impl Reporter {
                     .core
                     .machine
                     .cold_replay(self.core.disk.budget().engine),
-                log_sync_ms: self.core.fitness().sync_ms,
+                log_sync_ms: fitness.sync_ms,
                 disk_hang: self.core.vitals.hang(),
                 index_refill: self.indexer.refill(),
                 queues: Some(
@@ -243,6 +351,7 @@ impl Reporter {
             elections: self.elections.locked().clone(),
             archive_progress: self.archiver.as_ref().map(|it| it.progress()),
             room: Some(self.core.disk.budget().room()),
+            fitness: Some(fitness),
         }
     }
 }

@@ -127,6 +127,18 @@ pub(in crate::node) fn member_info(core: &Core, levels: &Levels) -> Vec<(String,
             "raft_sidelined",
             u8::from(core.vitals.sidelined().is_some()).to_string(),
         ),
+        (
+            "raft_lag_seconds",
+            format!("{:.1}", core.lag_ms() as f64 / 1e3),
+        ),
+        (
+            "raft_pacing_seconds",
+            format!("{:.3}", core.board.spacing().as_secs_f64()),
+        ),
+        (
+            "raft_fault",
+            u8::from(core.board.verdict().faults.contains_key(&core.id)).to_string(),
+        ),
         ("raft_feature_level", core.feature_level().to_string()),
         ("raft_feature_level_supported", FEATURE_LEVEL.to_string()),
         (

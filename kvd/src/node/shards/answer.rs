@@ -106,14 +106,13 @@ impl ShardPort {
     pub(super) fn report(&self) -> Report {
         let (status, table) = (self.core.status(), self.shard.routing().table());
         let state = table.as_ref().map(|table| &table.state);
-        let down = status.members.iter().filter(|member| member.is_down);
         let gauges = self.metrics.clients.gauges.lock();
         Report {
             cluster: status.cluster,
             reporter: status.id,
             leader: status.leader,
             term: status.term,
-            down: down.map(|member| member.id).collect(),
+            down: self.core.absent(),
             keys: gauges.expect("no panic while held").keys,
             moving: (state.and_then(|state| state.moving()))
                 .map(|(phase, range, details)| (phase, (range, details.peer))),

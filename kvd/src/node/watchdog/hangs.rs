@@ -11,7 +11,7 @@ use tokio::time::Instant;
 
 use crate::env::Watched as _;
 use crate::node::core::Core;
-use crate::node::core::fitness::Waits;
+use crate::node::judge::report::Waits;
 
 /// A call to the log hangs after this many election timeouts, but not before [`LIMIT_MIN`]. The
 /// other limits are multiples of that one.

@@ -1,12 +1,15 @@
-//! Treats a slow or hung disk as a fault of this member alone.
+//! Measures this member's progress, exchanges it with the others, and acts on the judge's verdict.
 //!
 //! A hung call can block the Raft thread and the I/O threads, so the watchdog has its own thread and
 //! its own connections to the peers. It takes no lock that is held during a call to the disk.
 
 mod directory;
+mod exchange;
 mod hangs;
+mod meter;
 mod placement;
 mod sideline;
+mod window;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,14 +18,21 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
 pub(super) use self::directory::Landmarks;
+use self::exchange::ReportExchange;
 use self::hangs::{CallTimer, Wait};
+use self::meter::ProgressMeter;
+use self::placement::Placement;
 use self::sideline::Sideliner;
 use super::core::Core;
+use super::judge::{Verdict, judge};
 use crate::metrics::status::Hang;
 use crate::raft::transport::RequestClient;
 use crate::{env, exit_code};
 
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(100);
+
+/// The intervals vary by these percentages, so that samples do not keep step with a periodic fault.
+const INTERVAL_PERCENTS: [u32; 7] = [53, 137, 79, 113, 67, 149, 101];
 
 /// A longer time between two samples is a pause of the process, not of its disk.
 const SAMPLE_GAP_MAX: Duration = Duration::from_millis(300);
@@ -38,15 +48,22 @@ const LOG_INTERVAL: Duration = Duration::from_secs(30);
 pub(super) struct Watchdog {
     core: Arc<Core>,
     peers: RequestClient,
+    probes: RequestClient,
     landmarks: Arc<Landmarks>,
     hang: watch::Sender<Option<(Wait, Duration)>>,
 }
 
 impl Watchdog {
-    pub(super) fn new(core: Arc<Core>, peers: RequestClient, landmarks: Landmarks) -> Self {
+    pub(super) fn new(
+        core: Arc<Core>,
+        peers: RequestClient,
+        probes: RequestClient,
+        landmarks: Landmarks,
+    ) -> Self {
         Watchdog {
             core,
             peers,
+            probes,
             landmarks: Arc::new(landmarks),
             hang: watch::Sender::new(None),
         }
@@ -58,25 +75,36 @@ impl Watchdog {
             core: &self.core,
             peers: &self.peers,
             hang: self.hang.subscribe(),
-            left_term: 0,
+        };
+        let exchange = ReportExchange {
+            core: &self.core,
+            reports: &self.peers,
+            probes: &self.probes,
         };
         tokio::join!(
             sideliner.run(),
-            placement::run(&self.core, &self.peers),
+            exchange.run(),
+            Placement::new(&self.core, &self.probes).run(),
             self.probe_log(),
             self.guard_directory(),
         );
     }
 
-    /// Publishes and logs the hangs, also while the member stops.
+    /// Publishes the member's hangs, its progress and the verdict, also while the member stops.
     pub(super) async fn observe(self: Arc<Self>) {
         let (core, mut timer) = (&*self.core, CallTimer::default());
         let (mut logged_at, mut is_logged) = (None::<Instant>, false);
-        loop {
+        let mut meter = ProgressMeter::default();
+        for percent in INTERVAL_PERCENTS.into_iter().cycle() {
+            let interval = SAMPLE_INTERVAL * percent / 100;
             let began = Instant::now();
-            sleep(SAMPLE_INTERVAL).await;
-            let elapsed = began.elapsed().min(SAMPLE_GAP_MAX);
-            let found = timer.sample(core, self.landmarks.running_check(), elapsed);
+            sleep(interval).await;
+            let elapsed = began.elapsed();
+            let found = timer.sample(
+                core,
+                self.landmarks.running_check(),
+                elapsed.min(SAMPLE_GAP_MAX),
+            );
             let hang = found.map(|(wait, lasted)| Hang {
                 call: wait.description().to_owned(),
                 ms: lasted.as_millis() as u64,
@@ -104,6 +132,12 @@ impl Watchdog {
             core.vitals.observe(hang, waits);
             self.hang
                 .send_if_modified(|hang| std::mem::replace(hang, found) != found);
+            if core.has_peers() {
+                meter.sample(core, interval, elapsed);
+                core.board.publish(judge(&core.evidence()));
+            } else {
+                core.board.publish(Verdict::default());
+            }
         }
     }
 

@@ -1,104 +1,190 @@
-//! Moves leadership away from a slow disk, and from a voter with `replica-priority 0`.
-//!
-//! Only the leader decides, by comparing itself with the other voters. The successor would never hand
-//! back for the same figures, and a moment's difference causes no move.
+//! Makes the handovers that the judge advises, once the advice has held for a while, and finds out
+//! whether a trial has helped.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
-use crate::node::core::fitness::Fitness;
-use crate::node::core::{Core, Leadership};
-use crate::node::peer::status::deadline;
+use crate::node::core::Core;
+use crate::node::judge::report::TrialReport;
+use crate::node::judge::{Fault, Move, Reason, Stage};
 use crate::raft::NodeId;
 use crate::raft::transport::RequestClient;
 
-const POLL_INTERVAL: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// A successor must be the better leader in this many polls in a row.
-const POLLS_MIN: u32 = 4;
+/// While writes have stopped, the advice must only outlast a round of reports.
+const URGENT_PATIENCE: Duration = Duration::from_millis(600);
 
-/// A checkpoint of more bytes may slow the log's syncs on any member.
-const LARGE_CHECKPOINT_BYTES: usize = 8 << 20;
+/// Otherwise it must outlast the traces of a single stall or checkpoint.
+const PATIENCE: Duration = Duration::from_secs(3);
 
-pub(super) async fn run(core: &Core, peers: &RequestClient) {
-    let mut streaks = BTreeMap::<NodeId, u32>::new();
-    let mut in_large_checkpoint = false;
-    loop {
-        let before = core.fitness();
-        sleep(POLL_INTERVAL).await;
-        let own = core.fitness();
-        in_large_checkpoint = core.machine.flusher().is_checkpointing()
-            && (in_large_checkpoint
-                || core.machine.store().waiting().bytes > LARGE_CHECKPOINT_BYTES);
-        let leads = matches!(core.leadership(), Leadership::Mine { .. });
-        if !leads || !(own.declines || own.has_long_syncs()) {
-            streaks.clear();
-            continue;
-        }
-        if !own.declines && (in_large_checkpoint || core.is_rewriting()) {
-            continue;
-        }
-        let survey = core.survey(peers, deadline(core)).await;
-        let better = survey.iter().filter(|(_, other)| {
-            let has_caught_up = other.applied.is_none() || other.applied >= before.applied;
-            has_caught_up && is_better(other, &own)
-        });
-        streaks = better
-            .map(|(id, _)| (*id, streaks.get(id).unwrap_or(&0) + 1))
-            .collect();
-        // The best one may have begun its streak later than another.
-        let next = core.successor(&survey, |id| streaks.contains_key(&id) && core.is_voter(id));
-        let Some(next) = next.filter(|id| streaks[id] >= POLLS_MIN) else {
-            continue;
-        };
-        if own.is_slower_than(&survey[&next]) {
-            core.vitals.begin_probation();
-            let sync_ms = own.sync_ms;
-            tracing::warn!(
-                sync_ms,
-                "handing leadership over, because this node's disk is slow"
-            );
-        } else {
-            tracing::info!("handing leadership over, because this node's replica-priority is 0");
-        }
-        if let Err(reason) = core.hand_over(Some(next)).await {
-            tracing::warn!(%reason, "leadership transfer failed");
-        }
-        streaks.clear();
-    }
+/// A trial has helped if another leader then works without a fault for this long.
+const CALM_TIME: Duration = Duration::from_secs(5);
+
+/// A later calm is not the trial's merit.
+const TRIAL_TIME: Duration = Duration::from_secs(15);
+
+pub(super) struct Placement<'a> {
+    core: &'a Core,
+    probes: &'a RequestClient,
+    /// How long the judge has advised a move, less the time in which it has not.
+    advised: Duration,
+    /// The last term in which this node has abdicated.
+    left_term: u64,
+    trial: Option<Trial>,
 }
 
-fn is_better(other: &Fitness, leader: &Fitness) -> bool {
-    let is_preferred =
-        leader.declines && !other.declines && !other.is_on_probation && other.keeps_up_with(leader);
-    !other.is_impaired && (leader.is_slower_than(other) || is_preferred)
+struct Trial {
+    began: Instant,
+    report: TrialReport,
+    calm_since: Instant,
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn voter(sync_ms: u64, declines: bool) -> Fitness {
-        Fitness {
-            sync_ms: Some(sync_ms),
-            declines,
-            ..Fitness::default()
+impl<'a> Placement<'a> {
+    pub(super) fn new(core: &'a Core, probes: &'a RequestClient) -> Self {
+        Placement {
+            core,
+            probes,
+            advised: Duration::ZERO,
+            left_term: 0,
+            trial: None,
         }
     }
 
-    #[test]
-    fn no_two_voters_are_each_better_than_the_other() {
-        let times = [0, 1, 24, 25, 49, 50, 99, 100, 200, 399, 400, 5000];
-        let voters = times.map(|ms| [voter(ms, false), voter(ms, true)]).concat();
-        for a in &voters {
-            for b in &voters {
-                assert!(!(is_better(a, b) && is_better(b, a)), "{a:?} {b:?}");
+    pub(super) async fn run(mut self) {
+        let core = self.core;
+        loop {
+            let began = Instant::now();
+            sleep(POLL_INTERVAL).await;
+            // One long pause of this process must not use up the patience.
+            let elapsed = began.elapsed().min(URGENT_PATIENCE / 2);
+            self.review_trial();
+            let Some(term) = core
+                .term_led_by_raft()
+                .filter(|term| *term > self.left_term)
+            else {
+                self.advised = Duration::ZERO;
+                continue;
+            };
+            let Some(next) = core
+                .board
+                .verdict()
+                .next_move
+                .filter(|next| core.is_voter(next.to))
+            else {
+                self.advised = self.advised.saturating_sub(elapsed);
+                continue;
+            };
+            self.advised += elapsed;
+            if self.advised >= patience(next.reason) {
+                self.advised = Duration::ZERO;
+                self.hand_over(term, next).await;
             }
         }
-        assert!(is_better(&voter(1, true), &voter(500, false)));
-        assert!(is_better(&voter(500, false), &voter(500, true)));
-        assert!(!is_better(&voter(1, false), &voter(50, false)));
+    }
+
+    async fn hand_over(&mut self, term: u64, next: Move) {
+        let core = self.core;
+        let cause = cause(next.reason);
+        if next.reason == Reason::Priority {
+            tracing::info!("handing leadership over, because {cause}");
+        } else {
+            tracing::warn!(
+                on_trial = next.failed_trials.is_some(),
+                "handing leadership over, because {cause}"
+            );
+            core.vitals.begin_probation();
+        }
+        if let Some(failed) = next.failed_trials {
+            self.begin_trial(failed, next.reason);
+        }
+        let _no_new_entries = core.log.standing().begin_handover();
+        if matches!(next.reason, Reason::Slow(_)) {
+            self.drain(next.to).await;
+        }
+        if next.may_abdicate && next.reason != Reason::Priority {
+            self.left_term = term;
+            core.abdicate(term, next.to).await;
+        } else if let Err(reason) = core.hand_over(Some(next.to)).await {
+            tracing::warn!(%reason, "leadership transfer failed");
+        }
+    }
+
+    /// Gives the entries in flight a moment to reach the successor, so that they are not lost.
+    async fn drain(&self, successor: NodeId) {
+        let deadline = Instant::now() + self.core.peer_timeout();
+        while Instant::now() < deadline {
+            let status = self.core.status();
+            if status
+                .members
+                .iter()
+                .any(|member| member.id == successor && member.matched >= Some(status.last_log))
+            {
+                return;
+            }
+            sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    fn begin_trial(&mut self, failed: u32, reason: Reason) {
+        // The next probes show whether this node can still open connections.
+        self.probes.disconnect();
+        self.trial = Some(Trial {
+            began: Instant::now(),
+            calm_since: Instant::now(),
+            report: TrialReport {
+                age_ms: 0,
+                failures: failed.saturating_add(1),
+                is_unexplained: matches!(reason, Reason::Stalled | Reason::Slow(Stage::Commit)),
+            },
+        });
+        self.review_trial();
+    }
+
+    fn review_trial(&mut self) {
+        let Some(trial) = &mut self.trial else { return };
+        let verdict = self.core.board.verdict();
+        if matches!(
+            verdict.faults.get(&self.core.id),
+            Some(Fault::Hung(_) | Fault::Isolated)
+        ) {
+            trial.report.is_unexplained = false;
+        }
+        let is_calm = verdict
+            .leader
+            .is_some_and(|leader| leader != self.core.id && !verdict.faults.contains_key(&leader));
+        if !is_calm {
+            trial.calm_since = Instant::now();
+        } else if trial.calm_since.elapsed() >= CALM_TIME && trial.began.elapsed() < TRIAL_TIME {
+            trial.report.failures = 0;
+        }
+        trial.report.age_ms = trial.began.elapsed().as_millis() as u64;
+        self.core
+            .board
+            .update(|progress| progress.trial = Some(trial.report));
+    }
+}
+
+fn patience(reason: Reason) -> Duration {
+    match reason {
+        Reason::Hung | Reason::Behind => Duration::ZERO,
+        Reason::Isolated | Reason::Stalled => URGENT_PATIENCE,
+        Reason::Slow(_) | Reason::Priority => PATIENCE,
+    }
+}
+
+fn cause(reason: Reason) -> &'static str {
+    match reason {
+        Reason::Hung => "this node's disk hangs",
+        Reason::Behind => "this node is behind",
+        Reason::Isolated => "this node's links fail",
+        Reason::Stalled => "writes have stalled",
+        Reason::Slow(Stage::Pause) => "this node is short of CPU time",
+        Reason::Slow(Stage::Sync) => "this node's disk is slow",
+        Reason::Slow(Stage::Link) => "this node's links are slow",
+        Reason::Slow(Stage::Apply) => "this node applies slowly",
+        Reason::Slow(Stage::Commit) => "commits are slow",
+        Reason::Priority => "this node's replica-priority is 0",
     }
 }

@@ -115,7 +115,11 @@ impl Proposer {
         let uncommitted = Arc::new(uncommitted);
         let deadline = now + self.core.settings.write_timeout;
         let appended = self.in_flight.add(jobs, &uncommitted, deadline);
-        let slot = ReplySlot::new(uncommitted, move |result: ClientWriteResult<TypeConfig>| {
+        let held = (
+            self.core.board.begin_commit(proposal.bytes.len()),
+            uncommitted,
+        );
+        let slot = ReplySlot::new(held, move |result: ClientWriteResult<TypeConfig>| {
             drop((entry, unanswered));
             let jobs = appended.take();
             if resets && result.is_err() {

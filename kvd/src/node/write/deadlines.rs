@@ -141,6 +141,7 @@ impl Proposer {
                 script_time.is_some()
                     || self.core.is_in_long_apply()
                     || self.core.machine.flusher().is_throttled()
+                    || !self.core.board.spacing().is_zero()
             }
             // The leader bounds the requests that hold the permits.
             _ => self.forwards.is_reached(),

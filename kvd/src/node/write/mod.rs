@@ -9,7 +9,7 @@
 //! Without a leader that is in contact, batches are held for a bounded time (see `deadlines`).
 //!
 //! Short batches pass long ones (see `queue`), which are paced (see `heavy`). While the engine is at
-//! its limit, all wait in the queue, where they can still be refused.
+//! its limit or a majority lags, all wait in the queue, where they can still be refused.
 //!
 //! Scripts run before the append (see `scripts`), possibly while the previous entry commits (see
 //! `pipeline`).
@@ -403,12 +403,16 @@ impl Proposer {
                 false => Leadership::Nobody,
             };
             match leader {
+                Leadership::Mine { .. } if let Some(wait) = self.wait_for_followers(last_sent) => {
+                    sleep(wait.min(RETRY_AFTER)).await;
+                }
                 Leadership::Mine { .. } if self.is_paced() => {
                     // An entry that is lost with the leadership wakes nothing.
                     drop(timeout(RETRY_AFTER, self.wake.notified()).await);
                 }
                 Leadership::Mine { term } => {
                     if let Some(permit) = self.early_permit(term) {
+                        last_sent = Instant::now();
                         if self.append(term, permit).await.is_none() {
                             // Otherwise this would repeat until the previous entry is committed.
                             self.pipeline.reset();
@@ -455,6 +459,18 @@ impl Proposer {
                 }
             }
         }
+    }
+
+    /// How long the next entry must wait, because followers lag or one is about to take over.
+    fn wait_for_followers(&self, last_sent: Instant) -> Option<Duration> {
+        if self.core.log.standing().is_handing_over() {
+            return Some(RETRY_AFTER);
+        }
+        let spacing = self.core.board.spacing();
+        if spacing.is_zero() {
+            return None;
+        }
+        Some(spacing.saturating_sub(last_sent.elapsed())).filter(|wait| !wait.is_zero())
     }
 
     /// A permit for scripts that run while the previous entry commits.

@@ -1,7 +1,9 @@
-//! Estimates how long committed entries will take to apply. A leader does not wait for its followers'
-//! apply, so they can fall behind, and must catch up after a restart or an election.
+//! Estimates how long committed entries will take to apply. A follower can fall behind, and must
+//! catch up after a restart or an election.
 
 use std::time::Duration;
+
+use tokio::time::Instant;
 
 /// The mean is over about this many entries, so one long command does not decide it.
 const WINDOW: usize = 256;
@@ -10,10 +12,13 @@ const WINDOW: usize = 256;
 #[derive(Default)]
 pub(super) struct Pace {
     per_entry: Duration,
+    /// The start of the batch that is being applied.
+    pub(super) running_since: Option<Instant>,
 }
 
 impl Pace {
     pub(super) fn record(&mut self, entries: usize, time: Duration) {
+        self.running_since = None;
         let kept = self.per_entry * WINDOW.saturating_sub(entries) as u32;
         self.per_entry = (kept + time) / WINDOW.max(entries) as u32;
     }

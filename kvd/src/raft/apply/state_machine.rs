@@ -399,6 +399,11 @@ impl StateMachine {
         Some(replay)
     }
 
+    /// When the batch that is being applied began, with its waits for the log and the engine.
+    pub(crate) fn applying_since(&self) -> Option<Instant> {
+        self.inner.pace.locked().running_since
+    }
+
     /// Applies committed entries, in batches.
     async fn apply_all<S>(&self, entries: S) -> io::Result<()>
     where
@@ -433,6 +438,7 @@ impl StateMachine {
                 }
             }
             let (began, count) = (Instant::now(), batch.len());
+            self.inner.pace.locked().running_since = Some(began);
             let mut _fetched = Vec::new();
             if let Some(fetcher) = fetcher {
                 // The leader has fetched for its own entries before their append.

@@ -438,6 +438,9 @@ where
     }
 
     async fn send(&mut self, request: AppendEntriesRequest<TypeConfig>) -> Result<(), CallError> {
+        if self.standing.has_abdicated(request.vote.leader_id.term) {
+            return Err(CallError::NotSent("this node has abdicated".to_owned()));
+        }
         let (prev, last) = range_of(&request);
         let bytes = request.entries.iter().map(entry_bytes).sum();
         let live = match &self.live {
@@ -524,6 +527,15 @@ impl RequestClient {
             return Err(CallError::Lost("unexpected kind of response".to_owned()));
         }
         body_of(frame).map_err(CallError::Lost)
+    }
+
+    /// Opens the connection to `target` at `addr`, unless it is open.
+    pub(crate) async fn connect(&self, target: NodeId, addr: &str) -> Result<(), CallError> {
+        self.links
+            .get(ConnKind::Request, target, addr)
+            .live()
+            .await
+            .map(drop)
     }
 
     /// The present identity of `target` (0: any node) at `addr`, from a new handshake.

@@ -193,6 +193,10 @@ impl Host for Fake {
         self.state().fast
     }
 
+    fn has_failing_links(&self) -> bool {
+        false
+    }
+
     fn hang(&self) -> Option<crate::metrics::status::Hang> {
         None
     }

@@ -25,6 +25,16 @@ pub(crate) fn name(n: usize) -> String {
 impl Wired {
     /// Starts `count` nodes, of which the first `members` form a cluster.
     pub(crate) fn start(root: &Path, count: usize, members: usize, flags: &[&str]) -> Self {
+        Wired::start_with(root, count, members, |node| node.with(flags))
+    }
+
+    /// Starts nodes as [`Self::start`] does, after `prepare` has configured each.
+    pub(crate) fn start_with(
+        root: &Path,
+        count: usize,
+        members: usize,
+        prepare: impl Fn(Node) -> Node,
+    ) -> Self {
         let mut wired = Wired {
             nodes: Vec::new(),
             wires: Arc::default(),
@@ -32,7 +42,7 @@ impl Wired {
             addrs: Vec::new(),
         };
         for n in 0..count {
-            let node = Node::new(root, &name(n), "redb").with(flags);
+            let node = prepare(Node::new(root, &name(n), "redb"));
             let id = Arc::<Mutex<Id>>::default();
             let proxy = wired.wires.proxy(node.raft_port, id.clone()).unwrap();
             let addr = format!("127.0.0.1:{proxy}");

@@ -4,6 +4,7 @@ use std::sync::Mutex;
 use std::time::Duration;
 
 use kvd_core::lock::Locked as _;
+use tokio::time::Instant;
 
 /// The usual time of a flush is the median of this many.
 const FLUSHES_KEPT: usize = 5;
@@ -15,6 +16,8 @@ pub(crate) struct LogActivity {
     pub(crate) flushes: u64,
     /// The bytes of the running flush's entries.
     pub(crate) flushing: Option<u64>,
+    /// The start of the running flush.
+    pub(crate) flushing_since: Option<Instant>,
     reads: u64,
     readers: usize,
     /// The bytes of the entries in all flushes that have begun.
@@ -57,11 +60,13 @@ impl SharedActivity {
         let mut activity = self.0.locked();
         activity.flushing = Some(appended_bytes.saturating_sub(activity.covered));
         activity.covered = appended_bytes;
+        activity.flushing_since = Some(Instant::now());
     }
 
     pub(super) fn flush_ended(&self, took: Duration) {
         let mut activity = self.0.locked();
         activity.flushing = None;
+        activity.flushing_since = None;
         activity.flushes += 1;
         activity.times.rotate_right(1);
         activity.times[0] = took;

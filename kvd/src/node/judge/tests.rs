@@ -1,0 +1,195 @@
+use super::report::{Delay, Fitness, LinkReport, MemberProgress, TrialReport};
+use super::*;
+use crate::env::Random;
+
+fn steady(ms: u64) -> Delay {
+    Delay {
+        usual_ms: ms,
+        high_ms: ms,
+    }
+}
+
+/// Healthy voters, of which 0 leads.
+fn cluster(voters: u64) -> Evidence {
+    let member = |id| {
+        let link = LinkReport::Works {
+            round_trip: steady(1),
+            best_ms: 1,
+        };
+        let progress = MemberProgress {
+            applied_term: 1,
+            links: (0..voters)
+                .filter(|peer| *peer != id)
+                .map(|peer| (peer, link))
+                .collect(),
+            ..MemberProgress::default()
+        };
+        let report = Fitness {
+            sync_ms: Some(1),
+            applied: Some(1000),
+            leads: (id == 0).then_some(1),
+            progress: Some(progress),
+            ..Fitness::default()
+        };
+        Observed {
+            is_voter: true,
+            report: Some(report),
+            is_heard: true,
+            holds_log: true,
+            ..Observed::default()
+        }
+    };
+    Evidence {
+        members: (0..voters).map(|id| (id, member(id))).collect(),
+        leader: Some(0),
+        election_timeout_ms: 250,
+    }
+}
+
+fn member(evidence: &mut Evidence, id: NodeId) -> &mut Observed {
+    evidence.members.get_mut(&id).unwrap()
+}
+
+fn report(evidence: &mut Evidence, id: NodeId) -> &mut Fitness {
+    member(evidence, id).report.as_mut().unwrap()
+}
+
+fn progress(evidence: &mut Evidence, id: NodeId) -> &mut MemberProgress {
+    report(evidence, id).progress.as_mut().unwrap()
+}
+
+fn reason(evidence: &Evidence) -> Option<Reason> {
+    judge(evidence).next_move.map(|next| next.reason)
+}
+
+#[test]
+fn leadership_comes_to_rest_whatever_the_members_speeds_and_priorities() {
+    let random = Random::from_seed(1);
+    let delay =
+        || steady([0, 1, 1, 1, 24, 25, 50, 99, 100, 400, 5000][random.next() as usize % 11]);
+    let mut moved = 0;
+    for _ in 0..2000 {
+        let mut evidence = cluster(3);
+        for id in 0..3 {
+            report(&mut evidence, id).declines = random.next().is_multiple_of(3);
+            let delays = &mut progress(&mut evidence, id).delays;
+            delays.sync = delay();
+            delays.pause = delay();
+            delays.apply = delay();
+        }
+        let mut leaders = BTreeSet::from([0]);
+        while let Some(next) = judge(&evidence).next_move {
+            assert!(leaders.insert(next.to), "{evidence:#?}");
+            evidence.leader = Some(next.to);
+            moved += 1;
+        }
+    }
+    assert!(moved > 200);
+}
+
+#[test]
+fn trials_back_off_until_one_helps() {
+    let mut evidence = cluster(3);
+    progress(&mut evidence, 0).delays.commit = steady(500);
+    for (failures, seconds, is_allowed) in [
+        (0, 1, true),
+        (1, 59, false),
+        (1, 60, true),
+        (3, 959, false),
+        (3, 960, true),
+    ] {
+        progress(&mut evidence, 2).trial = Some(TrialReport {
+            age_ms: seconds * 1000,
+            failures,
+            is_unexplained: false,
+        });
+        let failed_trials = judge(&evidence)
+            .next_move
+            .and_then(|next| next.failed_trials);
+        assert_eq!(failed_trials, is_allowed.then_some(failures));
+    }
+}
+
+#[test]
+fn a_stall_causes_a_trial_only_if_the_others_could_do_better() {
+    let cases: [(fn(&mut Evidence), bool); 5] = [
+        (|_| {}, true),
+        (|evidence| report(evidence, 1).waits.log_ms = 2000, false),
+        (|evidence| report(evidence, 1).is_impaired = true, false),
+        (|evidence| report(evidence, 1).progress = None, false),
+        (|evidence| member(evidence, 1).is_heard = false, false),
+    ];
+    for (change, is_tried) in cases {
+        let mut evidence = cluster(3);
+        progress(&mut evidence, 0).uncommitted_ms = 2000;
+        change(&mut evidence);
+        assert_eq!(reason(&evidence), is_tried.then_some(Reason::Stalled));
+    }
+}
+
+#[test]
+fn a_distant_member_has_no_fault_unless_it_was_near() {
+    for (best_ms, expected) in [(78, None), (1, Some(Reason::Slow(Stage::Link)))] {
+        let mut evidence = cluster(3);
+        for (from, to) in [(0, 1), (1, 0), (0, 2), (2, 0)] {
+            progress(&mut evidence, from).links.insert(
+                to,
+                LinkReport::Works {
+                    round_trip: steady(80),
+                    best_ms,
+                },
+            );
+        }
+        progress(&mut evidence, 0).delays.commit = steady(160);
+        assert_eq!(reason(&evidence), expected);
+        assert_eq!(judge(&evidence).faults.is_empty(), expected.is_none());
+    }
+}
+
+#[test]
+fn only_a_lagging_majority_slows_writes() {
+    for (voters, lagging, is_paced) in [
+        (2, 1, false),
+        (3, 1, false),
+        (3, 2, true),
+        (5, 2, false),
+        (5, 3, true),
+    ] {
+        let mut evidence = cluster(voters);
+        for id in 1..=lagging {
+            member(&mut evidence, id).lag_ms = 3000;
+            report(&mut evidence, id).applied = Some(700);
+            progress(&mut evidence, id).entry_us = 10_000;
+        }
+        assert_eq!(
+            judge(&evidence).spacing.as_millis(),
+            if is_paced { 40 } else { 0 }
+        );
+    }
+}
+
+#[test]
+fn a_node_does_not_wait_for_space_that_it_lacks_too() {
+    for (short, waits) in [(0..0, false), (1..2, true), (0..3, false)] {
+        let mut evidence = cluster(3);
+        for id in short {
+            member(&mut evidence, id).is_short_of_space = true;
+        }
+        assert_eq!(judge(&evidence).must_stay.contains_key(&0), waits);
+    }
+}
+
+#[test]
+fn one_voter_at_a_time_may_stop() {
+    for (voters, refusal) in [
+        (2, None),
+        (3, Some(StopRefusal::Needed)),
+        (5, Some(StopRefusal::NotItsTurn)),
+    ] {
+        let mut evidence = cluster(voters);
+        progress(&mut evidence, 1).claims_stop = true;
+        let must_stay = judge(&evidence).must_stay;
+        assert_eq!(must_stay.get(&0).copied(), refusal);
+        assert_eq!(must_stay.get(&1), None);
+    }
+}

@@ -1,0 +1,100 @@
+//! Measures how long this member's work waits, by sampling the age of the oldest at each stage.
+//!
+//! A sample meets a wait halfway on average, so twice the age estimates its length.
+
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use super::window::DelayWindow;
+use crate::node::core::{Core, Leadership};
+use crate::node::judge::report::{Delay, Delays, Upkeep};
+
+/// A checkpoint of more bytes may slow the log's syncs on any member.
+const LARGE_CHECKPOINT_BYTES: usize = 8 << 20;
+
+/// Uncommitted entries get the time that they take at this rate.
+const COMMIT_BYTES_PER_MS: usize = 4 << 10;
+
+/// Their bytes beyond the usual size of an entry get much longer, since a trial could lose them.
+const USUAL_BYTES_MAX: usize = 1 << 20;
+const LARGE_BYTES_PER_MS: usize = 256;
+
+#[derive(Default)]
+pub(super) struct ProgressMeter {
+    pause: DelayWindow,
+    sync: DelayWindow,
+    commit: DelayWindow,
+    apply: DelayWindow,
+    /// The term that this node leads, and since when it has had a quorum.
+    leading: Option<(u64, Instant)>,
+    leaderless: Duration,
+    upkeep: Option<Upkeep>,
+}
+
+impl ProgressMeter {
+    /// Takes a sample that was planned `interval` after the last, and came after `elapsed`.
+    pub(super) fn sample(&mut self, core: &Core, interval: Duration, elapsed: Duration) {
+        let length = |since: Option<Instant>| since.map_or(Duration::ZERO, |at| 2 * at.elapsed());
+        let log = core.log.activity();
+        // An idle log is rarely met during a sync.
+        let sync = length(log.flushing_since).max(log.usual_flush_time());
+        // A leader reads for an entry before it appends it.
+        let read = Duration::from_millis(core.vitals.waits().engine_read_ms);
+        let apply = length(core.machine.applying_since()).max(read);
+        let has_leader = core.has_leader();
+        self.leaderless = if has_leader {
+            Duration::ZERO
+        } else {
+            self.leaderless + interval
+        };
+        let uncommitted = self.uncommitted(core, has_leader);
+        let commit = self.commit.record(2 * uncommitted, elapsed);
+        let delays = Delays {
+            pause: self
+                .pause
+                .record(2 * elapsed.saturating_sub(interval), elapsed),
+            sync: self.sync.record(sync, elapsed),
+            commit: self.leading.map_or(Delay::default(), |_| commit),
+            apply: self.apply.record(apply, elapsed),
+        };
+        self.upkeep = self.running_upkeep(core);
+        core.board.update(|progress| {
+            progress.delays = delays;
+            progress.uncommitted_ms = uncommitted.as_millis() as u64;
+            progress.leaderless_ms = self.leaderless.as_millis() as u64;
+            progress.upkeep = self.upkeep;
+        });
+    }
+
+    /// How long a commit is overdue. Time without a quorum does not count.
+    fn uncommitted(&mut self, core: &Core, has_quorum: bool) -> Duration {
+        let earlier = self.leading.take();
+        let term = match core.leadership() {
+            Leadership::Mine { term } if has_quorum => term,
+            _ => return Duration::ZERO,
+        };
+        let since = earlier
+            .filter(|(led, _)| *led == term)
+            .map_or_else(Instant::now, |(_, since)| since);
+        self.leading = Some((term, since));
+        if core.log.standing().committed_in(term).is_none() {
+            return since.elapsed();
+        }
+        let (age, bytes) = core.board.uncommitted().unwrap_or_default();
+        let allowed_ms = bytes / COMMIT_BYTES_PER_MS
+            + bytes.saturating_sub(USUAL_BYTES_MAX) / LARGE_BYTES_PER_MS;
+        age.min(since.elapsed())
+            .saturating_sub(Duration::from_millis(allowed_ms as u64))
+    }
+
+    fn running_upkeep(&self, core: &Core) -> Option<Upkeep> {
+        if core.is_rewriting() {
+            return Some(Upkeep::Rewrite);
+        }
+        let is_large = core.machine.flusher().is_checkpointing()
+            && (self.upkeep.is_some()
+                || core.machine.store().waiting().bytes > LARGE_CHECKPOINT_BYTES);
+        is_large.then_some(Upkeep::LargeCheckpoint)
+    }
+}

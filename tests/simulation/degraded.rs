@@ -1,0 +1,362 @@
+//! Degrades the CPU, the disk or the links of one member, in a random way and to a random degree.
+//!
+//! Within 15 s, writes must reach half the rate that they have with that member dead, and the status
+//! must name the member. If all members are equally degraded, leadership must not circle. If the
+//! followers apply slowly, their lag must stay bounded.
+
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use kvd::env::{Net, Random};
+use kvd::metrics::status::{ClusterStatus, Health};
+use kvd::resp::Reply;
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep, timeout};
+
+use crate::clients::Client;
+use crate::net::{LinkFault, MONITOR, Wires};
+use crate::run::{ADMIN, form_cluster};
+use crate::world::{World, client_addr, name, say};
+
+const RECOVERY_TIME: Duration = Duration::from_secs(15);
+
+/// A rate is the number of writes in this time.
+const RATE_TIME: Duration = Duration::from_secs(3);
+
+/// The longest pause after a fault that stops all writes.
+const PAUSE_MAX: Duration = Duration::from_secs(5);
+
+const WRITERS: usize = 4;
+const THINK_TIME: Duration = Duration::from_millis(80);
+const VALUE_BYTES: usize = 2000;
+
+/// The kinds that [`Degradation::random`] knows. Members can share the first four and still serve.
+const KINDS: u64 = 10;
+const SHARED_KINDS: u64 = 4;
+
+/// The kinds that one seed gives to a leader. Any odd and even seed together cover all.
+const KINDS_PER_SEED: u64 = KINDS / 2;
+
+#[derive(Debug, Clone, Copy)]
+enum Degradation {
+    SlowSyncs(Duration),
+    /// Each entry takes this long to apply.
+    SlowApply(Duration),
+    /// The process stops for this long, and runs for a quarter of it, in turn.
+    Pauses(Duration),
+    /// The disk stalls for this long, and works for 0.1 s, in turn.
+    Stalls(Duration),
+    Outbound(LinkFault),
+    Inbound(LinkFault),
+    ClosedPort,
+    HangWithoutNewConnections,
+}
+
+impl Degradation {
+    fn random(kind: u64, random: &Random) -> Self {
+        let between = |low: u64, high: u64| low + random.next() % (high - low);
+        let time = |low_ms, high_ms| Duration::from_millis(between(low_ms, high_ms));
+        let either_way = if random.next().is_multiple_of(2) {
+            Self::Outbound
+        } else {
+            Self::Inbound
+        };
+        match kind {
+            0 => Self::SlowSyncs(time(100, 1200)),
+            1 => Self::SlowApply(time(250, 1200)),
+            2 => Self::Pauses(time(100, 350)),
+            3 => either_way(LinkFault::Latency(time(50, 90))),
+            4 => Self::Stalls(time(400, 1400)),
+            5 => either_way(LinkFault::LosesFrom(between(1200, 1500) as usize)),
+            6 => either_way(LinkFault::Bandwidth(between(5, 30) as u32)),
+            7 => either_way(LinkFault::Loss(between(50, 70))),
+            8 => Self::ClosedPort,
+            _ => Self::HangWithoutNewConnections,
+        }
+    }
+
+    fn stops_writes(self) -> bool {
+        match self {
+            Self::Outbound(fault) | Self::Inbound(fault) => {
+                matches!(fault, LinkFault::LosesFrom(_))
+            }
+            Self::ClosedPort | Self::HangWithoutNewConnections => true,
+            _ => false,
+        }
+    }
+}
+
+/// Clients that write until this is dropped.
+struct Writers {
+    /// The start, and the time of each acknowledgement.
+    times: Arc<Mutex<Vec<Instant>>>,
+    _tasks: JoinSet<()>,
+}
+
+impl Writers {
+    fn through(members: &[usize], wires: &Arc<Wires>) -> Self {
+        let times = Arc::new(Mutex::new(vec![Instant::now()]));
+        let mut tasks = JoinSet::new();
+        for n in members.iter().cycle().take(WRITERS) {
+            tasks.spawn(write(wires.at(ADMIN), *n, times.clone()));
+        }
+        Writers {
+            times,
+            _tasks: tasks,
+        }
+    }
+
+    fn rate(&self) -> usize {
+        let times = self.times.lock().unwrap();
+        times.iter().filter(|at| at.elapsed() < RATE_TIME).count()
+    }
+
+    fn longest_pause(&self) -> Duration {
+        let mut times = self.times.lock().unwrap().clone();
+        times.push(Instant::now());
+        times
+            .windows(2)
+            .map(|pair| pair[1] - pair[0])
+            .max()
+            .unwrap_or_default()
+    }
+}
+
+async fn write(net: Arc<dyn Net>, n: usize, times: Arc<Mutex<Vec<Instant>>>) {
+    let value = "x".repeat(VALUE_BYTES);
+    loop {
+        if let Some(mut client) = Client::connect(&net, &client_addr(n)).await {
+            while client.call(&["SET", "key", &value]).await == Some(Reply::Ok) {
+                times.lock().unwrap().push(Instant::now());
+                sleep(THINK_TIME).await;
+            }
+        }
+        sleep(THINK_TIME).await;
+    }
+}
+
+struct Experiment {
+    world: World,
+    voters: usize,
+}
+
+pub(crate) async fn run(seed: u64) -> Result<String, String> {
+    let temp = tempfile::tempdir().map_err(|error| error.to_string())?;
+    let random = Random::from_seed(seed);
+    let wires = Wires::new(Random::from_seed(random.next()));
+    let voters = if seed.is_multiple_of(7) { 5 } else { 3 };
+    let mut world = World::of_clusters(1, voters, &random, wires.clone(), temp);
+    world.max_log_bytes = 4 << 20;
+    world.start_all().await?;
+    form_cluster(&wires, voters).await?;
+    let mut experiment = Experiment { world, voters };
+
+    let dead_rate = experiment.rate_with_dead_leader().await?;
+    let mut cases: Vec<_> = (0..KINDS_PER_SEED)
+        .map(|n| ((seed + 2 * n) % KINDS, 0))
+        .collect();
+    cases.push((random.next() % KINDS, 1));
+    let mut violations = Vec::new();
+    for (kind, after_leader) in &cases {
+        let degradation = Degradation::random(*kind, &random);
+        let victim = (experiment.recover().await? + after_leader) % voters;
+        if let Err(violation) = experiment.degrade_one(victim, degradation, dead_rate).await {
+            violations.push(format!("{degradation:?} on {}: {violation}", name(victim)));
+        }
+    }
+    let shared = Degradation::random(random.next() % SHARED_KINDS, &random);
+    violations.extend(experiment.degrade_all(shared).await.err());
+    violations.extend(experiment.slow_down_followers().await.err());
+    if !violations.is_empty() {
+        return Err(violations.join("\n"));
+    }
+    Ok(format!("seed={seed} faults={}", cases.len() + 2))
+}
+
+impl Experiment {
+    fn others(&self, n: usize) -> Vec<usize> {
+        (0..self.voters).filter(|other| *other != n).collect()
+    }
+
+    async fn rate_with_dead_leader(&mut self) -> Result<usize, String> {
+        let leader = self.recover().await?;
+        self.world.crash(leader).await;
+        sleep(Duration::from_secs(2)).await;
+        let writers = Writers::through(&self.others(leader), &self.world.wires);
+        sleep(RATE_TIME).await;
+        Ok(writers.rate())
+    }
+
+    async fn degrade_one(
+        &mut self,
+        victim: usize,
+        degradation: Degradation,
+        dead_rate: usize,
+    ) -> Result<(), String> {
+        let others = self.others(victim);
+        let writers = Writers::through(&others, &self.world.wires);
+        let checks = async {
+            let began = Instant::now();
+            let mut is_named = false;
+            let mut summary = String::new();
+            while !is_named && began.elapsed() < RECOVERY_TIME {
+                sleep(Duration::from_secs(1)).await;
+                summary = self.status(others[0]).await?.summary;
+                is_named = summary.starts_with("Degraded") && summary.contains(&name(victim));
+            }
+            tokio::time::sleep_until(began + RECOVERY_TIME).await;
+            let rate = writers.rate();
+            let pause = writers.longest_pause();
+            let outcome =
+                format!("rate {rate} of {dead_rate}, pause {pause:?}, status '{summary}'");
+            say!("{outcome}");
+            if !is_named || 2 * rate < dead_rate || degradation.stops_writes() && pause > PAUSE_MAX
+            {
+                return Err(outcome);
+            }
+            Ok(())
+        };
+        self.during(degradation, &[victim], checks).await
+    }
+
+    async fn degrade_all(&mut self, degradation: Degradation) -> Result<(), String> {
+        let leader = self.recover().await?;
+        let term = self.status(leader).await?.term;
+        let all: Vec<_> = (0..self.voters).collect();
+        let _writers = Writers::through(&all, &self.world.wires);
+        self.during(degradation, &all, sleep(RECOVERY_TIME)).await;
+        self.recover().await?;
+        if self.status(leader).await?.term != term {
+            return Err(format!("{degradation:?} on all members changed the leader"));
+        }
+        Ok(())
+    }
+
+    async fn slow_down_followers(&mut self) -> Result<(), String> {
+        let leader = self.recover().await?;
+        let followers = self.others(leader);
+        let writers = Writers::through(&[leader], &self.world.wires);
+        let applied = |n| self.world.node(n).map_or(0, |node| node.status().applied);
+        let checks = async {
+            sleep(Duration::from_secs(8)).await;
+            let index = applied(leader);
+            sleep(Duration::from_secs(2)).await;
+            let current = followers.iter().filter(|n| applied(**n) >= index).count();
+            let pause = writers.longest_pause();
+            if current < self.voters / 2 || pause > Duration::from_secs(1) {
+                return Err(format!(
+                    "{current} slow followers are within 2 s, and writes paused for {pause:?}"
+                ));
+            }
+            Ok(())
+        };
+        self.during(
+            Degradation::SlowApply(Duration::from_millis(80)),
+            &followers,
+            checks,
+        )
+        .await
+    }
+
+    /// Runs `work` while the `victims` are degraded.
+    async fn during<T>(
+        &self,
+        degradation: Degradation,
+        victims: &[usize],
+        work: impl Future<Output = T>,
+    ) -> T {
+        say!("{degradation:?} on {victims:?}");
+        let faults = victims.iter().map(|n| self.inflict(degradation, *n));
+        let mut work = std::pin::pin!(work);
+        tokio::select! {
+            biased;
+            _ = futures_util::future::join_all(faults) => work.await,
+            done = &mut work => done,
+        }
+    }
+
+    /// Does not return for a fault that comes and goes.
+    async fn inflict(&self, degradation: Degradation, n: usize) {
+        let world = &self.world;
+        let outbound = |fault| {
+            for other in self.others(n) {
+                world.wires.impair(n, other, fault);
+            }
+        };
+        let inbound = |fault| {
+            for other in self.others(n) {
+                world.wires.impair(other, n, fault);
+            }
+        };
+        match degradation {
+            Degradation::SlowSyncs(delay) => world.delay_syncs(n, delay),
+            Degradation::SlowApply(delay) => loop {
+                // The next batch takes all committed entries.
+                let node = world.node(n).expect("it runs");
+                let before = node.status();
+                let entries = before.committed.saturating_sub(before.applied).max(1);
+                world.delay_apply(n, delay * entries as u32);
+                while node.status().applied == before.applied {
+                    sleep(Duration::from_millis(20)).await;
+                }
+            },
+            Degradation::Pauses(time) => loop {
+                world.pause(n, time);
+                sleep(time + time / 4).await;
+            },
+            Degradation::Stalls(time) => loop {
+                world.delay_syncs(n, time);
+                sleep(time).await;
+                world.delay_syncs(n, Duration::ZERO);
+                sleep(Duration::from_millis(100)).await;
+            },
+            Degradation::Outbound(fault) => outbound(fault),
+            Degradation::Inbound(fault) => inbound(fault),
+            Degradation::ClosedPort => {
+                inbound(LinkFault::NoNewConnections);
+                for other in self.others(n) {
+                    world.wires.reset(other, n);
+                }
+            }
+            Degradation::HangWithoutNewConnections => {
+                outbound(LinkFault::NoNewConnections);
+                world.delay_syncs(n, Duration::from_secs(3600));
+            }
+        }
+    }
+
+    /// Ends all faults, waits until the cluster is healthy, and returns its leader.
+    async fn recover(&mut self) -> Result<usize, String> {
+        self.world.heal();
+        self.world.start_all().await?;
+        let mut summary = String::new();
+        for _ in 0..20 {
+            sleep(Duration::from_secs(3)).await;
+            self.world.look()?;
+            let status = self.status(0).await?;
+            if status.health == Health::Healthy
+                && let Some(leader) = self.world.leader()
+            {
+                return Ok(leader);
+            }
+            summary = status.summary;
+        }
+        Err(format!("without a fault, the status stays '{summary}'"))
+    }
+
+    async fn status(&self, n: usize) -> Result<ClusterStatus, String> {
+        let net = self.world.wires.at(MONITOR);
+        let asked = async {
+            Client::connect(&net, &client_addr(n))
+                .await?
+                .call(&["RAFT.STATUS"])
+                .await
+        };
+        match timeout(PAUSE_MAX, asked).await {
+            Ok(Some(Reply::Bulk(json))) => {
+                serde_json::from_slice(&json).map_err(|error| error.to_string())
+            }
+            other => Err(format!("no status from {}: {other:?}", name(n))),
+        }
+    }
+}
