@@ -323,7 +323,7 @@ settings! {
     }
     "Monitoring" {
         /// Address to serve the status page, /metrics, /livez, /readyz, /stopz and /v1/status on.
-        /// Unless it is a loopback address, all but the three probes need a password
+        /// Unless it is a loopback address, all but the probes and /v1/stop-grant need a password
         http_addr: Option<String> = None, OffAt("", ADDRESS), Defaults("off");
         /// Serve --http-addr over HTTPS, with the certificate of --tls-cert-file
         http_tls: bool = false, Bool, Switch;

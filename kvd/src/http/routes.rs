@@ -45,7 +45,14 @@ pub(super) struct Routes {
 
 impl Routes {
     pub(super) async fn respond(&self, request: &Parts, client: &str) -> Response {
-        if request.method == Method::POST && request.uri.path() == STOP_GRANT {
+        if request.uri.path() == STOP_GRANT {
+            if request.method != Method::POST {
+                return with_header(
+                    text(StatusCode::METHOD_NOT_ALLOWED, "use POST"),
+                    header::ALLOW,
+                    "POST",
+                );
+            }
             return probe(self.node.grant_stop().await);
         }
         if ![Method::GET, Method::HEAD].contains(&request.method) {

@@ -7,6 +7,8 @@ use kvd_tests::{built, leader, shared, transfer_leadership, until};
 
 use super::disks::{await_status, members};
 
+const ASK_FOR_GRANT: &str = "POST /v1/stop-grant HTTP/1.0\r\n\r\n";
+
 #[test]
 fn one_member_at_a_time_may_stop_until_its_grant_expires() {
     let _shared = shared();
@@ -22,6 +24,11 @@ fn one_member_at_a_time_may_stop_until_its_grant_expires() {
             .spawn()
             .unwrap()
     });
+    // A short silence of the other member must not pass for a lost quorum.
+    nodes[1].pause();
+    let refusal = send(ports[0], ASK_FOR_GRANT);
+    nodes[1].resume();
+    assert_eq!(refusal.status, 503);
     nodes[2].start();
     let mut first = None;
     until("one may stop", || {
@@ -36,10 +43,7 @@ fn one_member_at_a_time_may_stop_until_its_grant_expires() {
 
     transfer_leadership(&nodes, (leader(&nodes) + 1) % 3);
     assert_eq!(get(ports[second], "/stopz").status, 503);
-    assert_eq!(
-        send(ports[2], "POST /v1/stop-grant HTTP/1.0\r\n\r\n").status,
-        503
-    );
+    assert_eq!(send(ports[2], ASK_FOR_GRANT).status, 503);
     assert_eq!(waiters[second].try_wait().unwrap(), None);
 
     until("the grant has expired", || {

@@ -17,6 +17,12 @@ use crate::node::messages::{Request, Response};
 use crate::raft::transport::RequestClient;
 use crate::raft::{Member, NodeId};
 
+/// A member that has not stopped by then has lost its grant.
+pub(in crate::node) const STOP_GRANT_TIME: Duration = Duration::from_secs(30);
+
+/// A member that is silent for longer has not merely paused.
+const GONE_AFTER: Duration = Duration::from_secs(10);
+
 /// What the operator says about this node's leading.
 #[derive(Default)]
 pub(in crate::node) struct Willingness {
@@ -144,9 +150,17 @@ impl Core {
                 observed.lag_ms = self.lag_ms();
                 observed.hang = self.vitals.hang();
             } else {
-                if let Some(received) = self.board.report_of(member.id, self.report_lifetime()) {
-                    observed.report = Some(received.fitness);
-                    observed.lag_ms = received.lag_ms;
+                let last = self.board.report_of(member.id, Duration::MAX);
+                let age = last
+                    .as_ref()
+                    .map_or(Duration::MAX, |last| last.at.elapsed());
+                observed.is_gone = age > GONE_AFTER;
+                if let Some(last) = last {
+                    observed.claims_stop = age < STOP_GRANT_TIME && last.fitness.claims_stop();
+                    if age <= self.report_lifetime() {
+                        observed.report = Some(last.fitness);
+                        observed.lag_ms = last.lag_ms;
+                    }
                 }
                 observed.hang = self.vitals.hang_of(member.id);
                 observed.is_heard =

@@ -20,6 +20,10 @@ pub(in crate::node) struct Observed {
     pub(in crate::node) is_voter: bool,
     /// `None` without a recent one.
     pub(in crate::node) report: Option<Fitness>,
+    /// Its last report had a claim to stop that may still hold, even if it is silent now.
+    pub(in crate::node) claims_stop: bool,
+    /// It has sent no report for so long that its silence is more than a pause.
+    pub(in crate::node) is_gone: bool,
     /// It has just been asked, and has not answered.
     pub(in crate::node) is_silent: bool,
     /// The longer of the lag that it reports and the lag that the observer finds.

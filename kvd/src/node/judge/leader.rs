@@ -22,6 +22,9 @@ const BACK_OFF_MS: u64 = 60_000;
 const STALL_BACK_OFF_MS: u64 = 10_000;
 const BACK_OFF_STEPS_MAX: u32 = 3;
 
+/// The first wait if the same member leads again, so that its trial has shown nothing.
+const REPEAT_BACK_OFF_MS: u64 = 3000;
+
 /// Older trials do not count.
 const TRIAL_MEMORY_MS: u64 = 2 * 3_600_000;
 
@@ -62,10 +65,7 @@ pub(super) fn rank(evidence: &Evidence, faults: &BTreeMap<NodeId, Fault>) -> Vec
             member.is_silent,
             report.is_none_or(|report| report.is_impaired)
                 || !fault.is_none_or(Fault::still_serves),
-            fault.is_some()
-                || evidence
-                    .progress(*id)
-                    .is_some_and(|progress| progress.claims_stop),
+            fault.is_some() || member.claims_stop,
             report.is_some_and(|report| report.declines),
             member.lag_ms / LAG_STEP_MS,
             report.is_some_and(|report| report.is_on_probation),
@@ -85,7 +85,10 @@ pub(super) fn next_move(
     let report = own.report.as_ref()?;
     let can_vote = |id: NodeId| {
         let member = &evidence.members[&id];
-        id != leader && member.is_heard && member.hang.is_none() && !is_isolated(evidence, id)
+        id != leader
+            && (member.is_heard || member.report.is_some())
+            && member.hang.is_none()
+            && !is_isolated(evidence, id)
     };
     let may_abdicate = evidence.is_majority(can_vote);
     let can_lead = |id: NodeId| {
@@ -171,16 +174,22 @@ fn is_preferred(evidence: &Evidence, id: NodeId, leader: NodeId) -> bool {
 
 /// `None` while the cluster backs off from trials.
 fn as_trial(evidence: &Evidence, next: Move) -> Option<Move> {
+    let is_for_stall = next.reason == Reason::Stalled;
     let trials = evidence
         .members
         .keys()
         .filter_map(|id| evidence.progress(*id)?.trial);
     let last = trials
-        .filter(|trial| trial.age_ms < TRIAL_MEMORY_MS)
+        .filter(|trial| trial.age_ms < TRIAL_MEMORY_MS && trial.is_for_stall == is_for_stall)
         .min_by_key(|trial| trial.age_ms)
         .unwrap_or_default();
     if let Some(steps) = last.failures.checked_sub(1) {
-        let first_ms = if next.reason == Reason::Stalled {
+        let own = evidence
+            .leader
+            .and_then(|leader| evidence.progress(leader)?.trial);
+        let first_ms = if own == Some(last) {
+            REPEAT_BACK_OFF_MS
+        } else if is_for_stall {
             STALL_BACK_OFF_MS
         } else {
             BACK_OFF_MS

@@ -44,6 +44,9 @@ pub(crate) enum StopRefusal {
     /// The quorum could spare both, but grants go to one member at a time.
     #[error("another member is about to stop")]
     NotItsTurn,
+    /// There is no quorum to keep now, but a member may only have paused.
+    #[error("the quorum may return")]
+    QuorumMayReturn,
 }
 
 pub(super) fn judge(evidence: &Evidence) -> Verdict {
@@ -89,16 +92,15 @@ fn stop_refusal(
     own: NodeId,
 ) -> Option<StopRefusal> {
     // Waiting would keep nothing if no voter can ever be spared, or the quorum is lost already.
-    if !evidence.is_majority(|id| id != own)
-        || !evidence.is_majority(|id| evidence.members[&id].report.is_some())
-    {
+    if !evidence.is_majority(|id| id != own) {
         return None;
     }
-    let claims_stop = |id| {
-        evidence
-            .progress(id)
-            .is_some_and(|progress| progress.claims_stop)
-    };
+    if !evidence.is_majority(|id| evidence.members[&id].report.is_some()) {
+        return evidence
+            .is_majority(|id| !evidence.members[&id].is_gone)
+            .then_some(StopRefusal::QuorumMayReturn);
+    }
+    let claims_stop = |id| evidence.members[&id].claims_stop;
     let serves = |id| match faults.get(&id) {
         // Replicas fill up together, and a restart may be what gives them space.
         Some(Fault::ShortOfSpace) => evidence.members[&own].is_short_of_space,

@@ -15,8 +15,8 @@ const TARGET_BACKLOG: Duration = Duration::from_secs(1);
 /// A follower with less lag, or less than an election timeout, is not waited for.
 const LAG_MIN_MS: u64 = 250;
 
-/// While a follower catches up, writes get at least this fraction of its speed.
-const SLOWDOWN_MAX: f64 = 4.0;
+/// While a follower catches up, writes are at most this many times slower than its apply.
+const SLOWDOWN_MAX: f64 = 2.0;
 
 /// A write does not wait longer for one entry, however slow the followers are.
 const SPACING_MAX: Duration = Duration::from_secs(2);

@@ -31,6 +31,14 @@ pub(in crate::node) struct Fitness {
     pub(in crate::node) progress: Option<MemberProgress>,
 }
 
+impl Fitness {
+    pub(in crate::node) fn claims_stop(&self) -> bool {
+        self.progress
+            .as_ref()
+            .is_some_and(|progress| progress.claims_stop)
+    }
+}
+
 /// How long a member's running or recent calls to its disk take.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
@@ -130,6 +138,8 @@ pub(in crate::node) struct TrialReport {
     pub(in crate::node) age_ms: u64,
     /// The trials in a row that have not helped, this one included. It is 0 once this one has.
     pub(in crate::node) failures: u32,
+    /// Nothing was committed at all. Such trials back off separately, and for less time.
+    pub(in crate::node) is_for_stall: bool,
     /// Commits had stalled, and no cause has been found since.
     pub(in crate::node) is_unexplained: bool,
 }

@@ -101,12 +101,15 @@ fn trials_back_off_until_one_helps() {
         progress(&mut evidence, 2).trial = Some(TrialReport {
             age_ms: seconds * 1000,
             failures,
-            is_unexplained: false,
+            ..TrialReport::default()
         });
         let failed_trials = judge(&evidence)
             .next_move
             .and_then(|next| next.failed_trials);
         assert_eq!(failed_trials, is_allowed.then_some(failures));
+        let mut stalled = evidence.clone();
+        progress(&mut stalled, 0).uncommitted_ms = 2000;
+        assert_eq!(reason(&stalled), Some(Reason::Stalled));
     }
 }
 
@@ -117,7 +120,15 @@ fn a_stall_causes_a_trial_only_if_the_others_could_do_better() {
         (|evidence| report(evidence, 1).waits.log_ms = 2000, false),
         (|evidence| report(evidence, 1).is_impaired = true, false),
         (|evidence| report(evidence, 1).progress = None, false),
-        (|evidence| member(evidence, 1).is_heard = false, false),
+        (
+            |evidence| {
+                *member(evidence, 1) = Observed {
+                    is_voter: true,
+                    ..Observed::default()
+                }
+            },
+            false,
+        ),
     ];
     for (change, is_tried) in cases {
         let mut evidence = cluster(3);
@@ -163,7 +174,7 @@ fn only_a_lagging_majority_slows_writes() {
         }
         assert_eq!(
             judge(&evidence).spacing.as_millis(),
-            if is_paced { 40 } else { 0 }
+            if is_paced { 20 } else { 0 }
         );
     }
 }
@@ -187,7 +198,7 @@ fn one_voter_at_a_time_may_stop() {
         (5, Some(StopRefusal::NotItsTurn)),
     ] {
         let mut evidence = cluster(voters);
-        progress(&mut evidence, 1).claims_stop = true;
+        member(&mut evidence, 1).claims_stop = true;
         let must_stay = judge(&evidence).must_stay;
         assert_eq!(must_stay.get(&0).copied(), refusal);
         assert_eq!(must_stay.get(&1), None);

@@ -25,6 +25,7 @@ use crate::metrics::shards::ShardsStatus;
 use crate::metrics::status::{
     ClusterStatus, Commands, Details, Disk, Election, Hang, Health, Member, Role,
 };
+use crate::node::core::fitness::STOP_GRANT_TIME;
 use crate::node::core::{Core, Leadership};
 use crate::node::disk::DiskRoom;
 use crate::node::judge::report::Fitness;
@@ -39,9 +40,6 @@ use crate::node::upkeep::indexes::Indexer;
 use crate::raft::NodeId;
 
 const ELECTIONS_KEPT: usize = 10;
-
-/// A member that has not stopped by then has lost its grant.
-const STOP_GRANT_TIME: Duration = Duration::from_secs(30);
 
 /// Two members that have claimed a stop together each wait up to this long, so that one is first next.
 const STOP_JITTER_MS: u64 = 400;
@@ -194,6 +192,7 @@ impl Reporter {
             observed.lag_ms = self.core.board.lag_in(&fitness, began.elapsed());
             observed.hang.clone_from(&details.disk_hang);
             observed.is_short_of_space = details.disk.is_some_and(|disk| disk.low);
+            observed.claims_stop = fitness.claims_stop();
             observed.report = Some(fitness);
         }
         (reports, evidence)

@@ -187,6 +187,11 @@ impl LinkMeter {
 
     /// One failure never decides, since a pause of this process may have caused it.
     fn fail(&mut self, began: Instant, patience: Duration) {
+        let time = began.elapsed();
+        let with_failure = self.round_trips.record(time, time + QUICK_INTERVAL);
+        if let Some(LinkReport::Works { round_trip, .. }) = &mut self.report {
+            *round_trip = with_failure;
+        }
         match self.failing_since {
             None => self.failing_since = Some(began),
             Some(since) if since.elapsed() >= patience => self.report = Some(LinkReport::Fails),

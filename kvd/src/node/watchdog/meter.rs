@@ -42,13 +42,12 @@ impl ProgressMeter {
         // A leader reads for an entry before it appends it.
         let read = Duration::from_millis(core.vitals.waits().engine_read_ms);
         let apply = length(core.machine.applying_since()).max(read);
-        let has_leader = core.has_leader();
-        self.leaderless = if has_leader {
+        self.leaderless = if core.has_leader() {
             Duration::ZERO
         } else {
             self.leaderless + interval
         };
-        let uncommitted = self.uncommitted(core, has_leader);
+        let uncommitted = self.uncommitted(core);
         let commit = self.commit.record(2 * uncommitted, elapsed);
         let delays = Delays {
             pause: self
@@ -67,11 +66,11 @@ impl ProgressMeter {
         });
     }
 
-    /// How long a commit is overdue. Time without a quorum does not count.
-    fn uncommitted(&mut self, core: &Core, has_quorum: bool) -> Duration {
+    /// How long a commit is overdue. A loss of the quorum restarts the time, unless it is brief.
+    fn uncommitted(&mut self, core: &Core) -> Duration {
         let earlier = self.leading.take();
         let term = match core.leadership() {
-            Leadership::Mine { term } if has_quorum => term,
+            Leadership::Mine { term } if self.leaderless < core.leader_lease() => term,
             _ => return Duration::ZERO,
         };
         let since = earlier

@@ -67,11 +67,11 @@ impl<'a> Placement<'a> {
                 self.advised = Duration::ZERO;
                 continue;
             };
-            let Some(next) = core
-                .board
-                .verdict()
+            // The verdict may still be about the previous leader.
+            let verdict = core.board.verdict();
+            let Some(next) = verdict
                 .next_move
-                .filter(|next| core.is_voter(next.to))
+                .filter(|next| verdict.leader == Some(core.id) && core.is_voter(next.to))
             else {
                 self.advised = self.advised.saturating_sub(elapsed);
                 continue;
@@ -135,6 +135,7 @@ impl<'a> Placement<'a> {
             calm_since: Instant::now(),
             report: TrialReport {
                 age_ms: 0,
+                is_for_stall: reason == Reason::Stalled,
                 failures: failed.saturating_add(1),
                 is_unexplained: matches!(reason, Reason::Stalled | Reason::Slow(Stage::Commit)),
             },
