@@ -21,6 +21,9 @@ const SLOWDOWN_MAX: f64 = 2.0;
 /// A write does not wait longer for one entry, however slow the followers are.
 const SPACING_MAX: Duration = Duration::from_secs(2);
 
+/// A shorter hang may be a slow engine's checkpoint, which more writes would only lengthen.
+const HANG_PATIENCE: Duration = Duration::from_secs(15);
+
 pub(super) fn spacing(evidence: &Evidence) -> Duration {
     // Of two voters, neither can take over alone.
     let Some(leader) = evidence
@@ -45,7 +48,10 @@ fn spacing_for(evidence: &Evidence, leader: NodeId, id: NodeId) -> Option<Durati
     let Some(progress) = &report.progress else {
         return Some(Duration::ZERO);
     };
-    if member.hang.as_ref().is_some_and(|hang| hang.blocks)
+    if member
+        .hang
+        .as_ref()
+        .is_some_and(|hang| hang.has_blocked_for(HANG_PATIENCE))
         || progress.upkeep == Some(Upkeep::Rewrite)
     {
         return None;

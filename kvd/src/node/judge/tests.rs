@@ -1,6 +1,7 @@
 use super::report::{Delay, Fitness, LinkReport, MemberProgress, TrialReport};
 use super::*;
 use crate::env::Random;
+use crate::metrics::status::Hang;
 
 fn steady(ms: u64) -> Delay {
     Delay {
@@ -56,6 +57,12 @@ fn report(evidence: &mut Evidence, id: NodeId) -> &mut Fitness {
 
 fn progress(evidence: &mut Evidence, id: NodeId) -> &mut MemberProgress {
     report(evidence, id).progress.as_mut().unwrap()
+}
+
+fn fall_behind(evidence: &mut Evidence, id: NodeId) {
+    member(evidence, id).lag_ms = 3000;
+    report(evidence, id).applied = Some(700);
+    progress(evidence, id).entry_us = 10_000;
 }
 
 fn reason(evidence: &Evidence) -> Option<Reason> {
@@ -168,9 +175,7 @@ fn only_a_lagging_majority_slows_writes() {
     ] {
         let mut evidence = cluster(voters);
         for id in 1..=lagging {
-            member(&mut evidence, id).lag_ms = 3000;
-            report(&mut evidence, id).applied = Some(700);
-            progress(&mut evidence, id).entry_us = 10_000;
+            fall_behind(&mut evidence, id);
         }
         assert_eq!(
             judge(&evidence).spacing.as_millis(),
@@ -202,5 +207,22 @@ fn one_voter_at_a_time_may_stop() {
         let must_stay = judge(&evidence).must_stay;
         assert_eq!(must_stay.get(&0).copied(), refusal);
         assert_eq!(must_stay.get(&1), None);
+    }
+}
+
+#[test]
+fn followers_are_waited_for_through_a_short_hang_but_not_a_long_one() {
+    for (ms, is_paced) in [(4000, true), (60_000, false)] {
+        let mut evidence = cluster(3);
+        for id in [1, 2] {
+            fall_behind(&mut evidence, id);
+            member(&mut evidence, id).hang = Some(Hang {
+                call: String::new(),
+                ms,
+                blocks: true,
+                sidelined: false,
+            });
+        }
+        assert_eq!(!judge(&evidence).spacing.is_zero(), is_paced);
     }
 }
