@@ -34,7 +34,7 @@ impl DescriptorBudget {
 
     /// The most connections that the Raft port accepts. A follower needs three, and the leader six.
     pub(crate) fn inbound_peers(self) -> usize {
-        (self.limit / 16).clamp(24, 512)
+        (self.limit / 16).clamp(16, 512)
     }
 
     /// The most connections on the HTTP port. They come out of the clients' share.
