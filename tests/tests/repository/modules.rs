@@ -178,7 +178,7 @@ fn the_parts_of_a_server_are_not_handed_all_parts() {
 fn the_core_of_a_node_and_what_lies_below_it_import_nothing_higher() {
     let folder = repository().join("kvd/src/node");
     let layers = [
-        "error", "types", "setup", "timeouts", "disk", "messages", "core",
+        "error", "types", "setup", "timeouts", "disk", "judge", "messages", "core",
     ];
     for (height, layer) in layers.iter().enumerate() {
         let mut found = imports_below(&folder.join(layer), "crate::node::", 1);
