@@ -7,6 +7,8 @@ mod compile;
 mod convert;
 mod errors;
 mod fuzz;
+#[cfg(test)]
+mod hash_tests;
 mod json;
 mod msgpack;
 mod native;
