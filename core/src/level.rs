@@ -64,6 +64,15 @@ pub(crate) const NARROW_FLOATS_LEVEL: u16 = 12;
 /// A command batch can hold several transactions, and reads that apply leaves out if they are large.
 pub const STEPS_LEVEL: u16 = 12;
 
+/// A large string or document lies in pages, apart from its record.
+pub const PAGED_VALUES_LEVEL: u16 = 12;
+
+/// Commands on many elements visit each page once, which counts less work and fills pages differently.
+pub(crate) const BULK_LEVEL: u16 = 12;
+
+/// An entry carries the limit on the memory of its commands.
+pub const COMMAND_LIMIT_LEVEL: u16 = 12;
+
 /// A release of Redis whose behaviour kvd follows.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Redis {

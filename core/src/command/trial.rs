@@ -1,5 +1,6 @@
 //! Finds what a command will read, by running it on an earlier state and discarding all that it does.
 
+use super::table::key_flags::KeyFlags;
 use super::{Call, Flags, Spec, run_write};
 use crate::keyspace::{Databases, Db, Failure, Txn, View};
 use crate::level::FEATURE_LEVEL;
@@ -17,6 +18,8 @@ pub fn leads_to_pages(view: &View<'_>, key: &[u8]) -> Result<bool, Failure> {
 pub fn can_try(spec: &Spec, args: &[&[u8]]) -> bool {
     (spec.is_read() || spec.is_write())
         && !spec.has(Flags::INTERPRETED)
+// A value that is only replaced needs none of its pages.
+ && spec.keys_with_flags(args).any(|(_, flags)| flags != KeyFlags::OVERWRITE)
         && args.iter().map(|arg| arg.len() + 1).sum::<usize>() <= REQUEST_BYTES_MAX
 }
 

@@ -5,6 +5,7 @@ use super::data::search::may_index;
 use super::table::columns::Family;
 use super::{Flags, Group, Spec, unwrapped};
 use crate::keyspace::{Db, Failure, Kind, View};
+use crate::level::PAGED_VALUES_LEVEL;
 
 /// The most bytes of a light command's arguments and of the values that it may go through.
 const LIGHT_BYTES_MAX: u64 = 16 << 10;
@@ -68,7 +69,13 @@ pub fn is_light(spec: &Spec, args: &[&[u8]], db: Db, view: &View<'_>) -> Result<
     let uses_few_elements = spec.has(Flags::FAST) || spec.has(Flags::BLOCKING);
     let database = view.select(db)?;
     let mut bytes: u64 = args.iter().map(|arg| arg.len() as u64).sum();
+    let uses_only_records = view.level() >= PAGED_VALUES_LEVEL
+        && spec.has(Flags::FAST)
+        && spec.family() == Family::Released(Group::Generic);
     for key in spec.keys_of(args) {
+        if uses_only_records && database.has_pages(key)? {
+            continue;
+        }
         let is_whole = |kind| !uses_few_elements || matches!(kind, Kind::String | Kind::Json);
         if bytes <= LIGHT_BYTES_MAX && database.peek_kind(key)?.is_some_and(is_whole) {
             bytes += database.value_bytes(key)?.unwrap_or(0);

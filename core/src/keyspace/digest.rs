@@ -6,7 +6,8 @@ use sha2::{Digest, Sha256};
 
 use super::collection::{Collection, Tree};
 use super::encoding::Place;
-use super::types::string::visit_chunks;
+use super::record::Header;
+use super::types::pieces::ValuePieces;
 use super::{Db, Failure, Kind, View};
 use crate::storage::Flow;
 
@@ -56,29 +57,41 @@ impl View<'_> {
                 hash.update(header.meta.kind.name());
                 // An expiry of zero cannot exist: it would have been due at every time.
                 hash.update(header.meta.expires_at_ms.unwrap_or(0).to_le_bytes());
-                if !header.layout.structured {
-                    add(hash, payload);
-                    return Flow::Continue;
-                }
-                let len = header.meta.payload_len;
-                paused =
-                    Collection::decode(self.source(), header, payload).and_then(|collection| {
-                        match header.layout.pages {
-                            Some(_) => Ok(Some((collection, len))),
-                            None => add_collection(hash, collection, len).map(|()| None),
-                        }
-                    });
+                paused = match header.layout.pages {
+                    Some(_) => Ok(Some((*header, payload.to_vec()))),
+                    None => self.digest_value(hash, header, payload).map(|()| None),
+                };
                 if matches!(paused, Ok(None)) {
                     return Flow::Continue;
                 }
                 resume_at = Some((place, [key, &[0]].concat()));
                 Flow::Stop
             })?;
-            if let Some((collection, len)) = paused? {
-                add_collection(hash, collection, len)?;
+            if let Some((header, payload)) = paused? {
+                self.digest_value(hash, &header, &payload)?;
             }
         }
         Ok(())
+    }
+
+    fn digest_value(
+        &self,
+        hash: &mut Sha256,
+        header: &Header,
+        payload: &[u8],
+    ) -> Result<(), Failure> {
+        if header.layout.is_inline() {
+            add(hash, payload);
+            return Ok(());
+        }
+        let Some(pieces) = ValuePieces::open(self.source(), header, payload)? else {
+            return add_collection(hash, Collection::decode(self.source(), header, payload)?);
+        };
+        hash.update((pieces.len() as u64).to_le_bytes());
+        pieces.visit(0..pieces.len(), &mut |piece| {
+            hash.update(piece);
+            ControlFlow::Continue(())
+        })
     }
 }
 
@@ -87,24 +100,12 @@ fn add(hash: &mut Sha256, bytes: &[u8]) {
     hash.update(bytes);
 }
 
-fn add_collection(
-    hash: &mut Sha256,
-    mut collection: Collection<'_>,
-    string_len: usize,
-) -> Result<(), Failure> {
-    match collection.kind() {
-        Kind::String => {
-            hash.update((string_len as u64).to_le_bytes());
-            return visit_chunks(&collection, 0..string_len, &mut |piece| {
-                hash.update(piece);
-                ControlFlow::Continue(())
-            });
-        }
-        // Insertion order is not part of the contents.
-        Kind::Hash | Kind::Set | Kind::SortedSet if collection.is_small() => {
-            collection.sort_members()?
-        }
-        _ => {}
+fn add_collection(hash: &mut Sha256, mut collection: Collection<'_>) -> Result<(), Failure> {
+    // Insertion order is not part of the contents.
+    if matches!(collection.kind(), Kind::Hash | Kind::Set | Kind::SortedSet)
+        && collection.is_small()
+    {
+        collection.sort_members()?;
     }
     add(hash, collection.attributes());
     for tree @ Tree(number) in collection.trees() {

@@ -8,10 +8,11 @@
 //! | 1 | expires at ms u64 |
 //! | 2 | created index u64, created ordinal u32; never written |
 //! | 4 | none: the payload is a collection rather than the bytes of a string or document |
-//! | 8 | the id of the collection's pages u64 |
+//! | 8 | the id of its pages u64. Without flag 4 they hold the value, and the payload is its length u64 |
 //! | 16 | the first and the last deadline of a hash's fields, ms u64 each |
 //! | 32 | the time of its row in the expiry index, if that is before the expiry, ms u64 |
 
+use super::paged_value::PagedValue;
 use super::{Failure, collection, corruption};
 use crate::storage;
 
@@ -106,7 +107,7 @@ pub struct RecordMeta {
     pub modified: u64,
     /// The ordinal of that write within the entry.
     pub ordinal: u32,
-    /// The payload size in bytes, which is the length of a flat string.
+    /// The length of a string or document, or the size of a collection's payload, in bytes.
     pub payload_len: usize,
 }
 
@@ -156,7 +157,7 @@ pub(super) fn wrong_row() -> Failure {
     Failure::corrupt("the expiry index names a record that does not have this expiry")
 }
 
-/// How a value is stored. The default is a flat string.
+/// How a value is stored. By default it is the record's payload.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(super) struct Layout {
     /// The payload is a collection.
@@ -175,6 +176,24 @@ pub(super) struct FieldDeadlines {
 }
 
 impl Layout {
+    /// Whether the payload is the bytes of a string or document.
+    #[inline]
+    pub(super) fn is_inline(&self) -> bool {
+        !self.structured && self.pages.is_none()
+    }
+
+    /// The total size of the pages that `payload` declares; `None` if it is malformed.
+    #[inline]
+    pub(super) fn page_bytes(&self, payload: &[u8]) -> Option<u64> {
+        if self.structured {
+            collection::page_bytes(payload)
+        } else if self.pages.is_some() {
+            payload.try_into().ok().map(u64::from_le_bytes)
+        } else {
+            Some(0)
+        }
+    }
+
     /// The record's first deadline, of the key or a field, and the time when all of it has expired.
     pub(super) fn deadlines(&self, expires_at_ms: Option<u64>) -> Option<(u64, u64)> {
         let Some(fields) = self.fields else {
@@ -186,6 +205,14 @@ impl Layout {
 }
 
 impl Header {
+    pub(super) fn paged_value(&self) -> Option<PagedValue> {
+        let id = self.layout.pages.filter(|_| !self.layout.structured)?;
+        Some(PagedValue {
+            id,
+            len: self.meta.payload_len,
+        })
+    }
+
     /// See [`Layout::deadlines`].
     pub(super) fn deadlines(&self) -> Option<(u64, u64)> {
         self.layout.deadlines(self.meta.expires_at_ms)
@@ -262,7 +289,7 @@ fn decode_known(record: &[u8]) -> Option<(Header, &[u8])> {
     let (&[kind, flags], rest) = record.split_first_chunk()?;
     let kind = Kind::from_code(kind)?;
     let structured = flags & FLAG_STRUCTURED != 0;
-    let needs_structure = flags & (FLAG_PAGES | FLAG_FIELDS) != 0;
+    let needs_structure = flags & FLAG_FIELDS != 0;
     if flags & !ALL_FLAGS != 0 || needs_structure && !structured || !kind.allows_layout(structured)
     {
         return None;
@@ -307,9 +334,11 @@ fn decode_known(record: &[u8]) -> Option<(Header, &[u8])> {
         header.early_row_ms = Some(at_ms);
     }
     header.meta.payload_len = rest.len();
-    if structured {
-        header.page_bytes = collection::page_bytes(rest)?;
-        if kind == Kind::String {
+    if !header.layout.is_inline() {
+        header.page_bytes = header.layout.page_bytes(rest)?;
+        if !structured {
+            header.meta.payload_len = header.page_bytes as usize;
+        } else if kind == Kind::String {
             header.meta.payload_len = word(&mut collection::sized(rest, &mut 0)?)? as usize;
         }
     }

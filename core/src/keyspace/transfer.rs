@@ -10,7 +10,7 @@
 //! ```
 //!
 //! Numbers are varints, `x?` is x + 1 or 0 for none, and `[x]` is a length and that many bytes.
-//! Flag 1 is a collection, and flag 2 one with pages.
+//! Flag 1 is a collection, and flag 2 a value with pages.
 
 use std::collections::BTreeMap;
 

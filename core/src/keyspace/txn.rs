@@ -5,6 +5,7 @@ mod import;
 mod indexes;
 mod keys;
 mod long_savepoint;
+mod paged_values;
 mod pages;
 mod records;
 mod room;
@@ -21,6 +22,7 @@ pub use self::room::Room;
 pub use self::run::Step;
 use super::databases::Space;
 use super::encoding::Place;
+use super::lookahead::RowPosition;
 use super::record::{State, Version};
 use super::source::Source;
 use super::view::View;
@@ -77,6 +79,8 @@ pub struct Txn<'a> {
     replica_ms: Option<u64>,
     /// See [`Self::take_resumed_expiry`].
     resumed_expiry: bool,
+    /// See [`Self::lower_expiry_floor`].
+    overdue_rows: Vec<(u32, RowPosition)>,
     /// The keys of indexed databases that were written since the indexes last followed.
     touched: Vec<(Db, Box<[u8]>)>,
     room: Room,
@@ -201,6 +205,7 @@ impl<'a> Txn<'a> {
             flushed: false,
             replica_ms: None,
             resumed_expiry: false,
+            overdue_rows: Vec::new(),
             touched: Vec::new(),
             room: Room::UNLIMITED,
             is_past_room: false,

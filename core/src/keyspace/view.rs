@@ -11,13 +11,10 @@ use std::ops::ControlFlow;
 
 use bytes::Bytes;
 
-use super::collection::Collection;
 use super::encoding::Place;
 use super::record::{Header, Kind, RecordMeta, State, Version};
 use super::source::Source;
-use super::types::string::{append_to, visit_chunks};
 use super::{Databases, Db, Failure, KEY_BYTES_MAX, corruption, encoding, record};
-use crate::allowance;
 use crate::level::{FEATURE_LEVEL, Redis};
 use crate::storage::{self, Flow, Read, between, continue_if};
 use crate::work::{self, Work};
@@ -242,30 +239,9 @@ impl<'a> View<'a> {
     ///
     /// `WrongType`, or an engine error.
     pub fn string(&self, key: &[u8], mut out: impl FnMut(&[u8])) -> Result<bool, Failure> {
-        let mut chunked = None;
-        let found = self.record(key, &mut |header, payload| {
-            let right = header.meta.kind == Kind::String;
-            if right && !header.layout.structured {
-                out(payload);
-            } else if right {
-                chunked = Some((
-                    Collection::decode(self.source, header, payload),
-                    header.meta.payload_len,
-                ));
-            }
-            right
-        })?;
-        if let Some((chunks, len)) = chunked {
-            allowance::reserve(len).map_err(storage::Error::from)?;
-            let mut value = Vec::with_capacity(len);
-            visit_chunks(&chunks?, 0..len, &mut append_to(&mut value))?;
-            out(&value);
-        }
-        match found {
-            None => Ok(false),
-            Some(true) => Ok(true),
-            Some(false) => Err(Failure::WrongType),
-        }
+        Ok(self
+            .whole_value(key, Kind::String, |value| out(&value))?
+            .is_some())
     }
 
     /// The string at `key`.
@@ -274,9 +250,7 @@ impl<'a> View<'a> {
     ///
     /// `WrongType`, or an engine error.
     pub fn get_string(&self, key: &[u8]) -> Result<Option<Bytes>, Failure> {
-        let mut value = None;
-        self.string(key, |bytes| value = Some(Bytes::copy_from_slice(bytes)))?;
-        Ok(value)
+        self.whole_value(key, Kind::String, |value| value.into_owned().into())
     }
 
     /// The metadata of `key`, of any type.

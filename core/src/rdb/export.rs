@@ -259,7 +259,7 @@ fn database(
     })
 }
 
-/// Visits each key with its expiry. A flat string comes with its value, which saves a lookup.
+/// Visits each key with its expiry. A short string comes with its value, which saves a lookup.
 /// `visit` may read the view only for the other keys, which it gets between two steps of the scan.
 fn for_each_key(
     view: &View<'_>,

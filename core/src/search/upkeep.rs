@@ -8,7 +8,7 @@ use super::content::Content;
 use super::document::{Document, Effort};
 use super::index::{IDS, Index};
 use super::refill::{self, PendingRefill};
-use crate::keyspace::{Failure, RecordMeta, Txn, View};
+use crate::keyspace::{ExpiryFloor, Failure, RecordMeta, Txn, View};
 use crate::level::REFILL_CONTROL_LEVEL;
 use crate::work::uncounted;
 
@@ -121,26 +121,26 @@ pub(super) fn reconcile_key(
 }
 
 /// What an entry has done about expiry.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone)]
 pub struct Expiry {
     /// The records and fields that it has removed.
     pub removed: usize,
-    /// No key expires before this time.
-    pub floor_ms: u64,
+    /// Where the next entry resumes.
+    pub floor: ExpiryFloor,
     /// It has stopped at a limit, so more may be due.
     pub is_unfinished: bool,
 }
 
 /// As [`Txn::remove_due`], but updates the indexes, and stops early if that is much work.
-pub fn remove_due(txn: &mut Txn<'_>, from_ms: u64, max: usize) -> Result<Expiry, Failure> {
+pub fn remove_due(txn: &mut Txn<'_>, floor: &ExpiryFloor, max: usize) -> Result<Expiry, Failure> {
     let mut work = 0;
-    let (removed, floor_ms) = txn.remove_due_while(from_ms, max, &mut |txn| {
+    let (removed, floor) = txn.remove_due_while(floor, max, &mut |txn| {
         work += follow(txn)?;
         Ok(work < EXPIRY_WORK)
     })?;
     Ok(Expiry {
         removed,
-        floor_ms,
+        floor,
         is_unfinished: removed == max || work >= EXPIRY_WORK,
     })
 }

@@ -184,7 +184,7 @@ fn step_index(txn: &mut Txn<'_>) -> String {
 }
 
 fn expire(txn: &mut Txn<'_>, max: usize) -> String {
-    let expiry = search::remove_due(txn, 0, max).unwrap();
+    let expiry = search::remove_due(txn, &Default::default(), max).unwrap();
     let state = if expiry.is_unfinished { "more" } else { "done" };
     format!("{} {state}", expiry.removed)
 }

@@ -165,8 +165,9 @@ impl<'a> View<'a> {
 
     /// The stored size of the value of `key`, of any type, in bytes.
     pub(crate) fn value_bytes(&self, key: &[u8]) -> Result<Option<u64>, Failure> {
-        self.record(key, &mut |header, payload| {
-            payload.len() as u64 + header.page_bytes
+        self.record(key, &mut |header, payload| match header.paged_value() {
+            Some(value) => value.len as u64,
+            None => payload.len() as u64 + header.page_bytes,
         })
     }
 }

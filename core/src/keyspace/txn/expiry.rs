@@ -9,7 +9,7 @@ use crate::keyspace::encoding::Place;
 use crate::keyspace::lookahead::{Lookahead, RowPosition};
 use crate::keyspace::record::{Header, Row};
 use crate::keyspace::types::hash::Hash;
-use crate::keyspace::{Db, Failure, Phase, encoding, record};
+use crate::keyspace::{Db, ExpiryFloor, Failure, Phase, encoding, record};
 use crate::level::EARLY_ROWS_LEVEL;
 use crate::storage::{Flow, continue_if};
 
@@ -83,6 +83,24 @@ impl Txn<'_> {
             };
             self.change(row_key(row).as_slice(), Some(value));
             self.space_mut().state.expiring += 1;
+            if row.at_ms <= self.replicated_ms {
+                self.overdue_rows.push((
+                    space,
+                    RowPosition {
+                        at_ms: row.at_ms,
+                        place,
+                    },
+                ));
+            }
+        }
+    }
+
+    /// Extends `floor` to the rows that were written since the last call. A new row can be overdue, if
+    /// a hash with an expired field is renamed, moved or copied.
+    #[doc(hidden)]
+    pub fn lower_expiry_floor(&mut self, floor: &mut ExpiryFloor) {
+        for (space, row) in self.overdue_rows.drain(..) {
+            floor.include(space, row);
         }
     }
 
@@ -94,27 +112,29 @@ impl Txn<'_> {
     ///
     /// An engine error, including an index that does not match the records.
     pub fn remove_due(&mut self, from_ms: u64, max: usize) -> Result<(usize, u64), Failure> {
-        self.remove_due_while(from_ms, max, &mut |_| Ok(true))
+        let (removed, floor) =
+            self.remove_due_while(&ExpiryFloor::at(from_ms), max, &mut |_| Ok(true))?;
+        Ok((removed, floor.at_ms))
     }
 
     /// The same, but calls `goes_on` after each key, and stops once that returns `false`.
     pub(crate) fn remove_due_while(
         &mut self,
-        from_ms: u64,
+        floor: &ExpiryFloor,
         max: usize,
         goes_on: GoesOn<'_>,
-    ) -> Result<(usize, u64), Failure> {
-        self.unwatched(|txn| txn.remove_due_everywhere(from_ms, max, goes_on))
+    ) -> Result<(usize, ExpiryFloor), Failure> {
+        self.unwatched(|txn| txn.remove_due_everywhere(floor, max, goes_on))
     }
 
     fn remove_due_everywhere(
         &mut self,
-        from_ms: u64,
+        floor: &ExpiryFloor,
         max: usize,
         goes_on: GoesOn<'_>,
-    ) -> Result<(usize, u64), Failure> {
+    ) -> Result<(usize, ExpiryFloor), Failure> {
         if self.databases.imports.phase.is_running() {
-            return Ok((0, 0));
+            return Ok((0, ExpiryFloor::default()));
         }
         self.look_ahead(max.saturating_add(EXTRA_VISITS))?;
         // Later writes cannot store an expiry in the past.
@@ -123,30 +143,33 @@ impl Txn<'_> {
         if let Some(lookahead) = self.databases.lookahead {
             end_ms = end_ms.min(lookahead.next.at_ms);
         }
-        let (mut removals, mut left_ms) = (Removals { done: 0, max }, end_ms);
+        let end = RowPosition::first_at(end_ms);
+        let mut removals = Removals { done: 0, max };
+        let mut next_floor = ExpiryFloor::at(end_ms);
         for db in self.databases.in_use() {
             if self.databases[db].state.expiring > 0 {
-                let remove =
-                    |txn: &mut Self| txn.remove_due_here(from_ms, end_ms, &mut removals, goes_on);
-                left_ms = left_ms.min(self.in_database(db, remove)?);
+                let space = self.databases[db].id();
+                let remove = |txn: &mut Self| {
+                    txn.remove_due_here(floor.of_space(space), end, &mut removals, goes_on)
+                };
+                next_floor.add_space(space, self.in_database(db, remove)?.min(end));
             }
         }
-        Ok((removals.done, left_ms))
+        Ok((removals.done, next_floor))
     }
 
-    /// The same for the selected database and the rows before `end_ms`.
+    /// Removes what is due in a half-open range of the selected database's rows. Returns where to resume.
     fn remove_due_here(
         &mut self,
-        from_ms: u64,
-        end_ms: u64,
+        from: RowPosition,
+        to: RowPosition,
         removals: &mut Removals,
         goes_on: GoesOn<'_>,
-    ) -> Result<u64, Failure> {
+    ) -> Result<RowPosition, Failure> {
         if removals.left() == 0 {
-            return Ok(from_ms);
+            return Ok(from);
         }
         let mut due = Vec::new();
-        let [from, to] = [from_ms, end_ms].map(RowPosition::first_at);
         // A copy in transit must not change.
         let mut kept = self.view().hidden_ranges()?;
         kept.extend(self.databases.slots.range_in(Phase::Frozen));
@@ -178,10 +201,10 @@ impl Txn<'_> {
                 removals.max = removals.done;
             }
             if removals.left() == 0 {
-                return Ok(at_ms);
+                return Ok(RowPosition { at_ms, place });
             }
         }
-        Ok(u64::MAX)
+        Ok(to)
     }
 
     /// Advances the lookahead towards its horizon, by about `visits` rows at most.

@@ -7,7 +7,9 @@ use super::{Expire, Txn};
 use crate::keyspace::collection::damaged;
 use crate::keyspace::encoding::{self, Place};
 use crate::keyspace::record::{Header, Kind, Layout};
+use crate::keyspace::types::pieces::ValuePieces;
 use crate::keyspace::{Db, Failure, What};
+use crate::level::PAGED_VALUES_LEVEL;
 use crate::storage::{Flow, Read, between};
 use crate::work::Work;
 
@@ -18,7 +20,7 @@ impl Txn<'_> {
     ///
     /// `TooLarge`, or an engine error.
     pub fn set_string(&mut self, key: &[u8], value: &[u8], expire: Expire) -> Result<(), Failure> {
-        self.set_flat(Kind::String, key, value, expire)
+        self.set_whole(Kind::String, key, value, expire)
     }
 
     /// As [`Self::set_string`], for a document. `text` must be compact and within the limits of `json`.
@@ -28,10 +30,10 @@ impl Txn<'_> {
         text: &[u8],
         expire: Expire,
     ) -> Result<(), Failure> {
-        self.set_flat(Kind::Json, key, text, expire)
+        self.set_whole(Kind::Json, key, text, expire)
     }
 
-    fn set_flat(
+    fn set_whole(
         &mut self,
         kind: Kind,
         key: &[u8],
@@ -76,8 +78,8 @@ impl Txn<'_> {
     pub fn delete(&mut self, key: &[u8]) -> Result<bool, Failure> {
         let place = Place::of(key);
         let old = self.old(place, key)?;
-        let flat = old.filter(|old| !old.layout.structured);
-        Work::Read.count(flat.map_or(0, |old| old.meta.payload_len));
+        let inline = old.filter(|old| old.layout.is_inline());
+        Work::Read.count(inline.map_or(0, |old| old.meta.payload_len));
         self.remove(place, key, old);
         Ok(old.is_some_and(|old| !old.due(self.replicated_ms)))
     }
@@ -119,13 +121,17 @@ impl Txn<'_> {
 
     /// As [`Self::copy`], into any database. The caller limits the size.
     pub(crate) fn copy_to(&mut self, from: &[u8], db: Db, to: &[u8]) -> Result<bool, Failure> {
-        self.flatten_string(from)?;
-        self.transfer(from, db, to, |txn, header| {
-            header.layout.pages = header
-                .layout
-                .pages
-                .map(|id| txn.copy_pages(id))
-                .transpose()?;
+        if self.level < PAGED_VALUES_LEVEL {
+            self.flatten_string(from)?;
+        }
+        self.transfer(from, db, to, |txn, header, payload| {
+            if let Some(pieces) = ValuePieces::open(txn.source(), header, payload)? {
+                *payload = pieces.load()?;
+                header.layout = Layout::default();
+                Work::Written.count(payload.len());
+            } else if let Some(id) = header.layout.pages {
+                header.layout.pages = Some(txn.copy_pages(id)?);
+            }
             Ok(())
         })
     }
@@ -142,29 +148,29 @@ impl Txn<'_> {
 
     /// As [`Self::rename`], into any database. Pages stay where they are.
     pub(crate) fn move_to(&mut self, from: &[u8], db: Db, to: &[u8]) -> Result<bool, Failure> {
-        self.transfer(from, db, to, |txn, header| {
+        self.transfer(from, db, to, |txn, header, _| {
             let old = txn.disown(*header);
             txn.remove(Place::of(from), from, Some(old));
             Ok(())
         })
     }
 
-    /// Writes the record of `from` to another key, after `release` has provided unowned pages for it.
+    /// Writes the record of `from` to another key, after `release` has detached it from the old one.
     fn transfer(
         &mut self,
         from: &[u8],
         db: Db,
         to: &[u8],
-        release: impl FnOnce(&mut Self, &mut Header) -> Result<(), Failure>,
+        release: impl FnOnce(&mut Self, &mut Header, &mut Vec<u8>) -> Result<(), Failure>,
     ) -> Result<bool, Failure> {
         self.check(What::Key, to.len())?;
-        let Some((mut header, payload)) = self.take(from)? else {
+        let Some((mut header, mut payload)) = self.take(from)? else {
             return Ok(false);
         };
         if (self.db, from) == (db, to) {
             return Ok(true);
         }
-        release(self, &mut header)?;
+        release(self, &mut header, &mut payload)?;
         self.in_database(db, |txn| {
             let place = Place::of(to);
             let old = txn.replaced(place, to)?;

@@ -1,12 +1,12 @@
 //! Writes and removes records, keeping the expiry index and the ownership of pages in step.
 //!
-//! A record with pages has an owner row in its space. When the record goes, the row moves to the
+//! A record with pages has an owner row in its space. When a collection goes, its row moves to the
 //! garbage queue, so deleting a collection of any size is two small changes. See `sweep`.
 
 use bytes::Bytes;
 
 use super::Txn;
-use crate::keyspace::collection::{self, Edit};
+use crate::keyspace::collection::Edit;
 use crate::keyspace::encoding::{self, Place};
 use crate::keyspace::record::{self, Header, Kind, Layout, Row};
 use crate::keyspace::{Failure, KEY_BYTES_MAX, What};
@@ -157,17 +157,48 @@ impl Txn<'_> {
             .inspect(|(_, payload)| Work::Written.count(payload.len())))
     }
 
-    /// Writes a record over `old`. An expiry in the past removes `old` instead.
+    /// Writes a value over `old`, with pages if it is large. An expiry in the past removes `old` instead.
     pub(super) fn put(&mut self, place: Place, key: &[u8], old: Option<Header>, value: Value<'_>) {
+        if value
+            .expires_at_ms
+            .is_some_and(|at| at <= self.replicated_ms)
+        {
+            return self.remove(place, key, old);
+        }
+        if !self.needs_pages(&value) {
+            return self.put_record(place, key, old, value);
+        }
+        let paged = self.write_value_pages(value.payload, old.and_then(|old| old.paged_value()));
+        let layout = Layout {
+            pages: Some(paged.id),
+            ..value.layout
+        };
+        self.put_record(
+            place,
+            key,
+            old,
+            Value {
+                layout,
+                payload: &paged.payload(),
+                ..value
+            },
+        );
+    }
+
+    /// Writes a record over `old`, in the given layout. It must not have expired.
+    pub(super) fn put_record(
+        &mut self,
+        place: Place,
+        key: &[u8],
+        old: Option<Header>,
+        value: Value<'_>,
+    ) {
         let Value {
             kind,
             expires_at_ms,
             layout,
             payload,
         } = value;
-        if expires_at_ms.is_some_and(|at| at <= self.replicated_ms) {
-            return self.remove(place, key, old);
-        }
         self.note_write(place);
         self.touch(key);
         let expired = old.is_some_and(|old| self.tell_if_expired(&old, key));
@@ -216,7 +247,9 @@ impl Txn<'_> {
             self.discard(old);
         }
         if let Some(id) = layout.pages {
-            let bytes = collection::page_bytes(payload).expect("the payload is a collection");
+            let bytes = layout
+                .page_bytes(payload)
+                .expect("the payload fits its layout");
             self.space_mut().add_pages(place, bytes);
             match kept {
                 Some(old) => self.space_mut().remove_pages(old.page_bytes),
@@ -256,10 +289,13 @@ impl Txn<'_> {
         header
     }
 
-    /// Queues a record's pages for garbage collection. Those that this transaction wrote go at once,
-    /// or an entry that replaces a large value many times would hold every version.
+    /// Frees a record's pages. A collection's go to the garbage queue. Those that this transaction wrote
+    /// go at once, or an entry that replaces a large collection many times would hold every version.
     pub(super) fn discard(&mut self, header: Header) {
-        if let Some(id) = header.layout.pages {
+        if let Some(value) = header.paged_value() {
+            self.disown(header);
+            self.free_value_pages(value, 0);
+        } else if let Some(id) = header.layout.pages {
             self.disown(header);
             self.pages.discard(id);
             let (from, to) = (encoding::page_key(id, 0), encoding::page_key(id + 1, 0));

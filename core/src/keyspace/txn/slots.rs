@@ -2,15 +2,16 @@
 
 use super::Txn;
 use super::records::Value;
-use crate::keyspace::collection::{self, put_sized, put_varint, sized, varint};
+use crate::keyspace::collection::{put_sized, put_varint, sized, varint};
 use crate::keyspace::encoding::{self, Place};
 use crate::keyspace::record::{FieldDeadlines, Header, Kind, Layout};
 use crate::keyspace::slots::{KEPT_KEY, OWNED_KEY, WRITTEN_PREFIX};
 use crate::keyspace::transfer::{FIELDS, PAGE, PAGED, PAGES, RECORD, STRUCTURED};
 use crate::keyspace::{Db, Failure, Phase, SlotRange, SlotSet, SlotState, watch};
+use crate::level::PAGED_VALUES_LEVEL;
 use crate::storage::Flow;
 
-/// A collection whose pages are arriving.
+/// A value whose pages are arriving.
 struct Arriving<'c> {
     db: Db,
     key: &'c [u8],
@@ -177,14 +178,16 @@ impl Txn<'_> {
                     None => !has_pages,
                 };
                 let page_bytes = pages.as_ref().map_or(0, |pages| pages.page_bytes);
-                let is_whole = !value.layout.structured
-                    || collection::page_bytes(value.payload) == Some(page_bytes);
-                if !fits || !is_whole {
+                value.layout.pages = pages.as_ref().map(|pages| pages.id);
+                let is_whole = value.layout.page_bytes(value.payload) == Some(page_bytes);
+                let is_known =
+                    value.layout.structured || !has_pages || self.level >= PAGED_VALUES_LEVEL;
+                if !fits || !is_whole || !is_known {
                     return None;
                 }
-                value.layout.pages = pages.as_ref().map(|pages| pages.id);
                 self.select(db);
-                self.put(
+                // The copy keeps its form, or its digest would differ from the source's.
+                self.put_record(
                     place_of(key)?,
                     key,
                     pages.and_then(|pages| pages.old),
@@ -282,7 +285,7 @@ fn read_record<'c>(chunk: &'c [u8], at: &mut usize) -> Option<(Db, &'c [u8], Val
         },
         payload,
     };
-    (kind.allows_layout(structured) && (structured || flags == 0)).then_some((
+    (kind.allows_layout(structured) && (structured || flags & !PAGED == 0)).then_some((
         db,
         key,
         value,

@@ -1,4 +1,4 @@
-//! JSON documents. The payload of a record is the document's compact text, and is never chunked.
+//! JSON documents. A document is stored as its compact text, and always written whole.
 
 use crate::keyspace::{Failure, Kind, View};
 
@@ -10,10 +10,6 @@ impl View<'_> {
         key: &[u8],
         mut read: impl FnMut(&[u8]) -> T,
     ) -> Result<Option<T>, Failure> {
-        let found = self.record(key, &mut |header, payload| match header.meta.kind {
-            Kind::Json => Ok(read(payload)),
-            _ => Err(Failure::WrongType),
-        })?;
-        found.transpose()
+        self.whole_value(key, Kind::Json, |text| read(&text))
     }
 }

@@ -1,6 +1,6 @@
 //! Partial reads and writes of strings.
 //!
-//! SET stores a string flat, in its record. A partial write to a long one converts it to a
+//! SET stores a string whole (see `paged_value`). A partial write to a long one converts it to a
 //! collection of fixed-size chunks, so later writes cost only the chunks that they touch. The main
 //! tree maps a chunk's offset to its bytes, missing bytes are zero, and the attributes hold the
 //! length.
@@ -9,8 +9,9 @@ use std::ops::{ControlFlow, Range};
 
 use bytes::{Buf, BufMut};
 
+use super::pieces::ValuePieces;
 use crate::allowance;
-use crate::keyspace::collection::{Collection, Entry, Tree, damaged};
+use crate::keyspace::collection::{Collection, Tree, damaged};
 use crate::keyspace::{Expire, Failure, Kind, Txn, View, What};
 use crate::level::DATA_TYPES_LEVEL;
 use crate::work::Work;
@@ -32,7 +33,7 @@ impl View<'_> {
         mut range: impl FnMut(usize) -> Range<usize>,
         mut out: impl FnMut(&[u8]) -> ControlFlow<()>,
     ) -> Result<Option<usize>, Failure> {
-        let mut chunked = None;
+        let mut apart = None;
         let len = self.record(key, &mut |header, payload| {
             if header.meta.kind != Kind::String {
                 return Err(Failure::WrongType);
@@ -41,15 +42,15 @@ impl View<'_> {
             let Range { start, end } = range(len);
             match start..end.min(len) {
                 range if range.is_empty() => {}
-                range if header.layout.structured => {
-                    chunked = Some((Collection::decode(self.source(), header, payload)?, range))
+                range if header.layout.is_inline() => _ = out(&payload[range]),
+                range => {
+                    apart = ValuePieces::open(self.source(), header, payload)?.zip(Some(range))
                 }
-                range => _ = out(&payload[range]),
             }
             Ok(len)
         })?;
-        if let Some((chunks, range)) = chunked {
-            visit_chunks(&chunks, range, &mut out)?;
+        if let Some((pieces, range)) = apart {
+            pieces.visit(range, &mut out)?;
         }
         len.transpose()
     }
@@ -72,14 +73,13 @@ impl View<'_> {
         key: &[u8],
         parts: &mut [(usize, [u8; N])],
     ) -> Result<usize, Failure> {
-        let mut chunked = None;
+        let mut apart = None;
         let len = self.record(key, &mut |header, payload| {
             if header.meta.kind != Kind::String {
                 return Err(Failure::WrongType);
             }
-            if header.layout.structured {
-                chunked = Some(Collection::decode(self.source(), header, payload)?);
-            } else {
+            apart = ValuePieces::open(self.source(), header, payload)?;
+            if apart.is_none() {
                 for (at, buffer) in parts.iter_mut() {
                     _ = fill(buffer)(payload.get(*at..).unwrap_or_default());
                 }
@@ -87,9 +87,9 @@ impl View<'_> {
             Ok(header.meta.payload_len)
         })?;
         let len = len.unwrap_or(Ok(0))?;
-        if let Some(chunks) = chunked {
+        if let Some(pieces) = apart {
             for (at, buffer) in parts {
-                visit_chunks(&chunks, *at..len.min(*at + N), &mut fill(buffer))?;
+                pieces.visit(*at..len.min(*at + N), &mut fill(buffer))?;
             }
         }
         Ok(len)
@@ -122,6 +122,9 @@ impl Txn<'_> {
             usize::max,
         );
         self.check(What::Value, len)?;
+        if let Some(value) = header.and_then(|header| header.paged_value()) {
+            payload = ValuePieces::Pages(view.source(), value).load()?;
+        }
         if len <= FLAT_BYTES_MAX || self.level() < DATA_TYPES_LEVEL {
             payload.resize(len, 0);
             for (at, part) in parts {
@@ -161,7 +164,7 @@ fn fill(mut buffer: &mut [u8]) -> impl FnMut(&[u8]) -> ControlFlow<()> {
     }
 }
 
-pub(crate) fn visit_chunks(
+pub(super) fn visit_chunks(
     chunks: &Collection<'_>,
     Range { start: mut at, end }: Range<usize>,
     out: &mut dyn FnMut(&[u8]) -> ControlFlow<()>,
@@ -169,9 +172,10 @@ pub(crate) fn visit_chunks(
     let first = chunks.rank(Tree::MAIN, &chunk_key(at))?;
     let mut stored = chunks.entries(Tree::MAIN, first..u64::MAX, false);
     while at < end {
-        let (start, bytes) = match stored.next().transpose()? {
-            Some(Entry { mut key, value }) => {
-                (key.try_get_u64().map_err(|_| damaged())? as usize, value)
+        let (start, bytes) = match stored.next_row()? {
+            Some(row) => {
+                let offset = (&*row.key()?).try_get_u64().map_err(|_| damaged())?;
+                (offset as usize, row.value()?)
             }
             None => (end, Default::default()),
         };

@@ -55,9 +55,14 @@ impl<'a> View<'a> {
         })
     }
 
-    /// Brings the first pages of the collection at `key` into memory.
+    /// Brings the first pages of the value at `key` into memory.
     pub(crate) fn warm_pages(&self, key: &[u8]) -> Result<(), Failure> {
-        if let Some(Some(id)) = self.peek(key, &mut |header, _| header.layout.pages)? {
+        let Some(header) = self.peek(key, &mut |header, _| *header)? else {
+            return Ok(());
+        };
+        if let Some(value) = header.paged_value() {
+            self.source.get(&value.page_key(0), &mut |_| {})?;
+        } else if let Some(id) = header.layout.pages {
             let ([from, to], mut bytes) = ([id, id + 1].map(|id| encoding::page_key(id, 0)), 0);
             let mut keys = Vec::new();
             self.source.scan(between(&from, &to), &mut |key, page| {

@@ -1,10 +1,9 @@
 //! Reads of the expiry index.
 
-use std::ops::ControlFlow;
-
 use super::View;
+use crate::keyspace::encoding::Place;
 use crate::keyspace::lookahead::RowPosition;
-use crate::keyspace::{Db, DueKey, Failure, encoding, record};
+use crate::keyspace::{Db, DueKey, ExpiryFloor, Failure, encoding, record};
 use crate::storage::{Flow, between, continue_if};
 
 /// The most keys, and bytes of their values, that are read to estimate the average TTL.
@@ -43,15 +42,18 @@ impl<'a> View<'a> {
         let mut deadlines = Vec::new();
         if self.state.expiring > SAMPLE_KEYS as u64 {
             // The index starts with the shortest TTLs. Records are in hash order, which is unbiased.
-            let (mut keys, mut bytes) = (0, 0);
-            self.for_each(|_, meta| {
-                deadlines.extend(meta.expires_at_ms);
-                (keys, bytes) = (keys + 1, bytes + meta.payload_len);
-                match keys < SAMPLE_KEYS && bytes < SAMPLE_BYTES {
-                    true => ControlFlow::Continue(()),
-                    false => ControlFlow::Break(()),
-                }
-            })?;
+            let mut keys = 0;
+            let mut bytes = 0;
+            self.records(
+                Place::first_of(0),
+                None,
+                &mut |_, _, header, payload, live| {
+                    deadlines.extend(header.meta.expires_at_ms.filter(|_| live));
+                    keys += 1;
+                    bytes += payload.len();
+                    continue_if(keys < SAMPLE_KEYS && bytes < SAMPLE_BYTES)
+                },
+            )?;
         }
         if deadlines.is_empty() && self.state.expiring > 0 {
             let mut bytes = 0;
@@ -136,27 +138,27 @@ impl<'a> View<'a> {
     }
 
     /// Some keys whose records an entry at `to_ms` reads for their expiry: up to `count` that are due,
-    /// and as many for the lookahead. None is due before `from_ms`.
+    /// and as many for the lookahead.
     #[doc(hidden)]
     pub fn expiring_keys(
         &self,
-        from_ms: u64,
+        floor: &ExpiryFloor,
         to_ms: u64,
         count: usize,
     ) -> Result<Vec<(Db, Vec<u8>)>, Failure> {
         let databases = self.databases()?;
-        let visited = databases
-            .lookahead
-            .map(|it| (it.next, databases.horizon_ms(to_ms).min(it.end_ms)));
+        let visited = databases.lookahead.map(|ahead| {
+            (
+                Some(ahead.next),
+                databases.horizon_ms(to_ms).min(ahead.end_ms),
+            )
+        });
         let mut keys = Vec::new();
-        for (from, end_ms) in visited
-            .into_iter()
-            .chain([(RowPosition::first_at(from_ms), to_ms.saturating_add(1))])
-        {
+        for (from, end_ms) in visited.into_iter().chain([(None, to_ms.saturating_add(1))]) {
             let enough = keys.len() + count;
             for view in self.expiring_databases()? {
                 view.rows(
-                    from,
+                    from.unwrap_or(floor.of_space(view.state.epoch)),
                     Some(RowPosition::first_at(end_ms)),
                     &mut |_, _, key| {
                         keys.push((view.db, key.to_vec()));

@@ -2,6 +2,7 @@
 
 use super::View;
 use crate::keyspace::encoding::Place;
+use crate::keyspace::paged_value::INLINE_VALUE_BYTES_MAX;
 use crate::keyspace::{Failure, Kind, RecordMeta};
 use crate::storage::{Flow, continue_if};
 
@@ -28,7 +29,7 @@ impl View<'_> {
         )
     }
 
-    /// As [`Self::scan`], with the value of each string that is stored flat. `is_enough` gets
+    /// As [`Self::scan`], with the value of each short string. `is_enough` gets
     /// the number of records so far.
     pub(crate) fn scan_with_strings(
         &self,
@@ -51,12 +52,11 @@ impl View<'_> {
             looked_at += 1;
             last = Some(at);
             if live {
-                out(
-                    key,
-                    &header.meta,
-                    (header.meta.kind == Kind::String && !header.layout.structured)
-                        .then_some(payload),
-                );
+                // A large string of an earlier level comes without its value too, so callers see no difference.
+                let is_short_string = header.meta.kind == Kind::String
+                    && header.layout.is_inline()
+                    && payload.len() <= INLINE_VALUE_BYTES_MAX;
+                out(key, &header.meta, is_short_string.then_some(payload));
             }
             Flow::Continue
         })?;

@@ -16,7 +16,7 @@ use derive_new::new;
 use futures_util::future::join_all;
 use kvd_core::allowance;
 use kvd_core::command::{self, Flags, Spec, trial};
-use kvd_core::keyspace::{Databases, Db, View, encoding};
+use kvd_core::keyspace::{Databases, Db, ExpiryFloor, View, encoding};
 use kvd_core::storage::{Fetched, FetchingRead, Mark, Store};
 use openraft::EntryPayload;
 use tokio::sync::Semaphore;
@@ -81,12 +81,12 @@ impl Fetcher {
     }
 
     /// Each entry comes with whether its batches still need a fetch. No key expires before
-    /// `expiry_floor_ms`, and none at all without one.
+    /// `expiry_floor`, and none at all without one.
     pub(crate) async fn for_entries(
         &self,
         workers: &dyn Workers,
         entries: Vec<(&Entry, bool)>,
-        expiry_floor_ms: Option<u64>,
+        expiry_floor: Option<ExpiryFloor>,
     ) -> Vec<Fetched> {
         let (mut groups, mut time_ms, mut commands) = (Vec::new(), 0, 0);
         let bytes = entries.iter().map(|(it, _)| proposal_bytes(it)).sum();
@@ -102,13 +102,13 @@ impl Fetcher {
                 );
             }
         }
-        if let Some(from_ms) = expiry_floor_ms {
+        if let Some(floor) = expiry_floor {
             let store = self.store.clone();
             let expiring = env::blocking(workers, move || {
                 let read = store.try_read().ok()?;
                 View::new(&read, 0, 0)
                     .ok()?
-                    .expiring_keys(from_ms, time_ms, expiry_limit(commands))
+                    .expiring_keys(&floor, time_ms, expiry_limit(commands))
                     .ok()
             });
             groups.extend(expiring.await.flatten().into_iter().flatten().map(deletion));
@@ -306,7 +306,7 @@ mod tests {
 
     async fn fetch(store: &Arc<Store>, entry: &Entry) -> Vec<Fetched> {
         Fetcher::new(store.clone())
-            .for_entries(&Threads, vec![(entry, true)], Some(0))
+            .for_entries(&Threads, vec![(entry, true)], Some(ExpiryFloor::default()))
             .await
     }
 

@@ -4,6 +4,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use kvd_core::keyspace::ExpiryFloor;
 use kvd_core::lock::Locked as _;
 use kvd_core::resp::Reply;
 use kvd_core::work::RunningCommand;
@@ -55,7 +56,7 @@ pub(super) struct WorkerState {
     pub(super) durable: Mutex<Option<Position>>,
     pub(super) progress: watch::Sender<ApplyProgress>,
     /// An index, and the time before which no key expires in its state.
-    pub(super) expiry_floor: Mutex<(u64, u64)>,
+    pub(super) expiry_floor: Mutex<(u64, ExpiryFloor)>,
     pub(super) digests: Digests,
     /// Snapshots installed since startup.
     pub(super) installations: AtomicU64,
@@ -143,7 +144,7 @@ impl WorkerState {
             (shared.log_id, shared.time_ms, shared.level) =
                 (position.log_id, position.time_ms, position.level);
         }
-        *self.expiry_floor.locked() = (position.index(), executor.expiry_floor_ms());
+        *self.expiry_floor.locked() = (position.index(), executor.expiry_floor());
         self.has_indexes
             .store(executor.has_indexes(), Ordering::Relaxed);
         let (before, now) = (self.progress.current(), Instant::now());

@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use futures_util::{FutureExt as _, Stream, StreamExt as _, TryStreamExt as _};
 use kvd_core::crash_point;
+use kvd_core::keyspace::ExpiryFloor;
 use kvd_core::lock::Locked as _;
 use kvd_core::storage::{Caps, Store};
 use openraft::storage::{EntryResponder, RaftStateMachine};
@@ -222,8 +223,8 @@ impl StateMachine {
     }
 
     /// An applied index, and the time before which no key expires in its state.
-    pub(crate) fn expiry_floor(&self) -> (u64, u64) {
-        *self.inner.shared.expiry_floor.locked()
+    pub(crate) fn expiry_floor(&self) -> (u64, ExpiryFloor) {
+        self.inner.shared.expiry_floor.locked().clone()
     }
 
     /// The results of this node's entries with scripts that are not applied yet.

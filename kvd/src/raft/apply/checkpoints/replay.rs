@@ -75,8 +75,8 @@ pub async fn replay(
             store.tend().map_err(Stop::Engine)?;
         }
         let entries = window.iter().flatten().map(|entry| (entry, true)).collect();
-        let expiry_floor_ms = is_slow.then(|| executor.expiry_floor_ms());
-        let _fetched = fetcher.for_entries(workers, entries, expiry_floor_ms).await;
+        let expiry_floor = is_slow.then(|| executor.expiry_floor());
+        let _fetched = fetcher.for_entries(workers, entries, expiry_floor).await;
         replayed_bytes += window.len() * bytes_max;
         for entries in window {
             let mut entries = entries.iter();

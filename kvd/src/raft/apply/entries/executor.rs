@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use kvd_core::command::replicated::acl::USERS_KEY;
 use kvd_core::keyspace::encoding::system_key;
-use kvd_core::keyspace::{Databases, Db, Failure, Finished, State, Txn, View};
+use kvd_core::keyspace::{Databases, Db, ExpiryFloor, Failure, Finished, State, Txn, View};
 use kvd_core::level::{DOCUMENTS_LEVEL, OPERATIONS_LEVEL, SHARDS_LEVEL};
 use kvd_core::storage::Store;
 use kvd_core::work::RunningCommand;
@@ -90,8 +90,7 @@ pub(crate) struct ApplyCursor {
     history: HistoryHash,
     /// Expired keys remain after the last batch of entries.
     due_left: bool,
-    /// No key expires before this.
-    expired_ms: u64,
+    expiry_floor: ExpiryFloor,
     /// The index of the last entry with a timestamp; 0 before the first.
     stamped: u64,
 }
@@ -255,9 +254,8 @@ impl Executor {
         self.cursor.due_left
     }
 
-    /// No key expires before this time.
-    pub(crate) fn expiry_floor_ms(&self) -> u64 {
-        self.cursor.expired_ms
+    pub(crate) fn expiry_floor(&self) -> ExpiryFloor {
+        self.cursor.expiry_floor.clone()
     }
 
     /// Whether some keys may have an expiry.
@@ -488,10 +486,10 @@ impl ApplyCursor {
         })
     }
 
-    pub(crate) fn at(position: Position, expired_ms: u64) -> Self {
+    pub(crate) fn at(position: Position, expiry_floor: ExpiryFloor) -> Self {
         ApplyCursor {
             position,
-            expired_ms,
+            expiry_floor,
             ..ApplyCursor::default()
         }
     }
@@ -524,9 +522,10 @@ impl ApplyCursor {
         txn.begin_entry(index, position.time_ms, stamp.seed);
         txn.set_limits(stamp.limits);
         txn.set_level(position.level);
-        let expiry = search::remove_due(txn, self.expired_ms, expiry_limit).map_err(stop)?;
+        let expiry = search::remove_due(txn, &self.expiry_floor, expiry_limit).map_err(stop)?;
         txn.record_removals().map_err(stop)?;
-        (self.expired_ms, self.due_left) = (expiry.floor_ms, expiry.is_unfinished);
+        self.expiry_floor = expiry.floor;
+        self.due_left = expiry.is_unfinished;
         Ok(expiry.removed)
     }
 
@@ -534,8 +533,10 @@ impl ApplyCursor {
     pub(crate) fn end_entry(&mut self, txn: &mut Txn<'_>) {
         // A move may have raised it.
         self.position.time_ms = self.position.time_ms.max(txn.replicated_ms());
+        txn.lower_expiry_floor(&mut self.expiry_floor);
         if txn.take_resumed_expiry() {
-            (self.expired_ms, self.due_left) = (0, true);
+            self.expiry_floor = ExpiryFloor::default();
+            self.due_left = true;
         }
     }
 
@@ -592,7 +593,8 @@ fn apply(
     }
     if groups.iter().any(resets_time) {
         txn.rewind_time();
-        (cursor.position.time_ms, cursor.expired_ms) = (0, 0);
+        cursor.position.time_ms = 0;
+        cursor.expiry_floor = ExpiryFloor::default();
     }
     let limit = guard.map_or_else(
         || expiry_limit(groups.iter().map(Group::len).sum()),

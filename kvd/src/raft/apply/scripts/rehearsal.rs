@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use kvd_core::command::replicated::eval::is_interpreted;
 use kvd_core::command::{self, Call};
-use kvd_core::keyspace::{Databases, Txn};
+use kvd_core::keyspace::{Databases, ExpiryFloor, Txn};
 use kvd_core::level::{HISTORY_LEVEL, OPERATIONS_LEVEL};
 use kvd_core::lock::Locked as _;
 use kvd_core::pubsub::Message;
@@ -120,8 +120,8 @@ pub(crate) struct PreparedEntry {
 /// The state that an entry is prepared on.
 pub(crate) struct RehearsalBase<'a> {
     pub(crate) store: &'a Store,
-    /// An index, and the time before which no key expires in its state.
-    pub(crate) expiry_floor: (u64, u64),
+    /// An index, and the floor that holds in its state.
+    pub(crate) expiry_floor: (u64, ExpiryFloor),
     /// The changes of the entries that may not be in the store yet, oldest first.
     pub(crate) overlays: &'a [Arc<Overlay>],
 }
@@ -193,8 +193,15 @@ impl Rehearsal<'_> {
                     index,
                     reason: error.to_string(),
                 })?;
-                let (at, floor_ms) = base.expiry_floor;
-                ApplyCursor::at(position, if at == applied { floor_ms } else { 0 })
+                let (at, floor) = base.expiry_floor.clone();
+                ApplyCursor::at(
+                    position,
+                    if at == applied {
+                        floor
+                    } else {
+                        ExpiryFloor::default()
+                    },
+                )
             }
         };
         let memtables: Vec<_> = overlays.iter().map(|overlay| overlay.memtable()).collect();

@@ -223,7 +223,7 @@ fn an_entry_removes_only_as_many_expired_documents_as_its_work_allows() {
     client.ok(CREATE);
     client.settle();
     client.now_ms += 2000;
-    let expiry = client.transact(|txn| search::remove_due(txn, 0, 256).unwrap());
+    let expiry = client.transact(|txn| search::remove_due(txn, &Default::default(), 256).unwrap());
     assert!(
         (10..40).contains(&expiry.removed) && expiry.is_unfinished,
         "{expiry:?}"

@@ -166,7 +166,7 @@ impl Model {
             16 => format!("MOVE {key} 1"),
             17 => {
                 self.client
-                    .transact(|txn| search::remove_due(txn, 0, 2).unwrap());
+                    .transact(|txn| search::remove_due(txn, &Default::default(), 2).unwrap());
                 return;
             }
             _ => {

@@ -49,7 +49,7 @@ fn prepare(leader: &Executor, last: u64, groups: &[Group], entry_bytes: usize) -
     let results = leader.precomputed();
     let base = RehearsalBase {
         store: leader.store(),
-        expiry_floor: (0, 0),
+        expiry_floor: Default::default(),
         overlays: &results.overlays(leader.position().index(), last).unwrap(),
     };
     let prepared = rehearsing(&RehearsalControl::default(), entry_bytes, |it| {
@@ -184,7 +184,7 @@ fn an_endless_script_is_left_out_of_a_cancelled_rehearsal() {
     control.cancel();
     let base = RehearsalBase {
         store: leader.store(),
-        expiry_floor: (0, 0),
+        expiry_floor: Default::default(),
         overlays: &[],
     };
     let groups = [script("while true do end")];
