@@ -2,13 +2,15 @@
 
 use std::collections::BTreeSet;
 
+use bytes::Bytes;
+
 use super::{Bounds, Encoding, Error, Input, Item, RELEASED, Result, decode, ensure};
 use crate::keyspace::collection::{Collection, Edit, Tree};
 use crate::keyspace::types::hash::Hash;
-use crate::keyspace::types::sorted_set::SortedSet;
+use crate::keyspace::types::sorted_set::{Scored, SortedSet};
 use crate::keyspace::types::stream::{Deduplication, Id, NAME_BYTES_MAX, Stream};
 use crate::keyspace::{Kind, View};
-use crate::level::REDIS_8_LEVEL;
+use crate::level::{BULK_LEVEL, REDIS_8_LEVEL};
 use crate::result_limit::ResultSize;
 
 /// Reads a collection to save at `key`, which must be absent. A hash whose fields have all expired
@@ -20,13 +22,29 @@ pub(crate) fn load(
     input: &mut Input<'_>,
 ) -> Result<(Edit, ResultSize)> {
     let mut builder = Builder::new(view, view.collection(key, encoding.kind)?, input.level)?;
+    let is_bulk = view.level() >= BULK_LEVEL;
+    let mut members = Vec::new();
     let (bounds, mut size, mut is_empty) = (input.bounds, ResultSize::default(), true);
     decode::items(input, encoding, &mut |item| {
         is_empty = false;
         size.add(stored_bytes(&item, &bounds)?)
             .map_err(|_| Error::TooLarge)?;
-        builder.add(item)
+        match item {
+            Item::Element(member) if is_bulk => members.push(Scored {
+                member: Bytes::copy_from_slice(member),
+                score: 0.0,
+            }),
+            Item::Scored(member, score) if is_bulk => members.push(Scored {
+                member: Bytes::copy_from_slice(member),
+                score,
+            }),
+            item => builder.add(item)?,
+        }
+        Ok(())
     })?;
+    if !members.is_empty() {
+        builder.fill(&members, view.level())?;
+    }
     // Only a stream may be empty, and it still has a history.
     ensure(!is_empty)?;
     Ok((builder.finish()?, size))
@@ -113,6 +131,23 @@ impl<'a> Builder<'a> {
             }
             (Builder::Stream(stream, level), item) => add_to_stream(stream, item, *level),
             _ => Err(Error::Malformed),
+        }
+    }
+
+    /// Adds all elements of a list, set or sorted set at once. Only the last has scores.
+    fn fill(&mut self, members: &[Scored], level: u16) -> Result<()> {
+        let names = members.iter().map(|scored| &scored.member[..]);
+        match self {
+            Builder::List(list) => Ok(list.append_all(Tree::MAIN, names.map(|name| (b"", name)))?),
+            Builder::Set(set) => {
+                set.fill_members(names.map(|name| (name, b"")), level)?;
+                ensure(set.len(Tree::MAIN) == members.len() as u64)
+            }
+            Builder::SortedSet(set) => {
+                set.fill(members, level)?;
+                ensure(set.len() == members.len() as u64)
+            }
+            Builder::Hash { .. } | Builder::Stream(..) => Err(Error::Malformed),
         }
     }
 

@@ -15,6 +15,7 @@
 //! A command opens a collection from a [`View`], changes it in memory, and passes
 //! [`Collection::finish`] to [`Txn::save`](super::Txn::save), which writes each page once.
 
+mod bulk;
 mod page;
 mod pager;
 mod scan;
@@ -26,6 +27,7 @@ mod update;
 use bytes::Bytes;
 use smallvec::SmallVec;
 
+pub(super) use self::bulk::Found;
 pub(crate) use self::page::{PAGE_BYTES, damaged, padded, put_sized, put_varint, sized, varint};
 use self::pager::{DirtyPages, Pager};
 pub(crate) use self::scan::Row;

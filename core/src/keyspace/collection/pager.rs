@@ -146,6 +146,15 @@ impl<'a> Pager<'a> {
         })
     }
 
+    /// Overlaps the waits for these pages: for a slow engine, or else for main memory.
+    pub(super) fn prepare(&self, numbers: &[u64]) -> Vec<Fetched> {
+        if numbers.len() > 1 && self.source.can_read_ahead() {
+            return self.read_ahead(numbers);
+        }
+        self.prefetch(numbers.iter().copied());
+        Vec::new()
+    }
+
     /// Reads a child of `parent`.
     pub(super) fn child(&self, parent: &[u8], number: u64) -> Result<Page<'_>, Failure> {
         let page = self.read(number)?;

@@ -49,7 +49,7 @@ static HEAD_MASKS: [u128; HEAD_BYTES + 1] = {
 
 /// A key that is searched for.
 #[derive(Clone, Copy)]
-struct Probe<'k> {
+pub(super) struct Probe<'k> {
     key: &'k [u8],
     /// Its first bytes, padded with zeros. Hashes, scores and ids differ within them.
     head: u128,
@@ -57,7 +57,7 @@ struct Probe<'k> {
 
 impl<'k> Probe<'k> {
     #[inline(always)]
-    fn new(key: &'k [u8]) -> Self {
+    pub(super) fn new(key: &'k [u8]) -> Self {
         let head = key.first_chunk().copied().unwrap_or_else(|| {
             let mut head = [0; HEAD_BYTES];
             head[..key.len()].copy_from_slice(key);
@@ -73,7 +73,7 @@ impl<'k> Probe<'k> {
 impl Pager<'_> {
     /// Compares the key of the cell at `start` with `probe`, and also returns the cell's end.
     #[inline(always)]
-    fn compare_cell(
+    pub(super) fn compare_cell(
         &self,
         page: &[u8],
         start: usize,
@@ -158,6 +158,19 @@ impl Pager<'_> {
             }
         }
         Ok(Slot { start, rank, found })
+    }
+
+    /// Advances `start` in a leaf to the first cell that is not below `key`. Returns whether it has that key.
+    pub(super) fn seek(&self, leaf: &[u8], start: &mut usize, key: &[u8]) -> Result<bool, Failure> {
+        let probe = Probe::new(key);
+        while *start < leaf.len() {
+            let (order, end) = self.compare_cell(leaf, *start, probe)?;
+            if order.is_ge() {
+                return Ok(order.is_eq());
+            }
+            *start = end;
+        }
+        Ok(false)
     }
 }
 

@@ -21,9 +21,9 @@ const MERGE_BYTES: usize = PAGE_BYTES / 4;
 
 /// The effect of a write on a page.
 #[derive(Clone, Copy)]
-struct Change {
+pub(super) struct Change {
     /// Entries added, or removed if negative.
-    added: i64,
+    pub(super) added: i64,
     /// Where the page should split. Splitting at the end that grows leaves queues with full pages.
     side: Side,
     /// Whether the page itself changed, rather than only a page below it.
@@ -38,13 +38,13 @@ enum Side {
 }
 
 impl Change {
-    const NONE: Change = Change {
+    pub(super) const NONE: Change = Change {
         added: 0,
         side: Side::Middle,
         rewritten: false,
     };
 
-    fn of(added: i64) -> Change {
+    pub(super) fn of(added: i64) -> Change {
         Change {
             added,
             side: Side::Middle,
@@ -141,7 +141,7 @@ impl Collection<'_> {
     }
 
     /// Applies `write` to the leaf of `target`.
-    fn update(
+    pub(super) fn update(
         &mut self,
         tree: Tree,
         target: Target<'_>,
@@ -173,7 +173,13 @@ impl Collection<'_> {
 }
 
 impl Pager<'_> {
-    fn insert_cell(&mut self, leaf: &mut Page<'_>, slot: Slot, key: &[u8], value: &[u8]) -> Change {
+    pub(super) fn insert_cell(
+        &mut self,
+        leaf: &mut Page<'_>,
+        slot: Slot,
+        key: &[u8],
+        value: &[u8],
+    ) -> Change {
         let (end, growth) = (leaf.len(), cell_bytes(key, value));
         let leaf = leaf.edit(growth);
         // Doubling would make a large command hold twice its pages.
@@ -216,7 +222,7 @@ impl Pager<'_> {
     }
 
     /// Removes at least one cell and at most `max`.
-    fn remove_cells(
+    pub(super) fn remove_cells(
         &mut self,
         leaf: &mut Page<'_>,
         slot: Slot,

@@ -9,11 +9,15 @@ use std::ops::Range;
 use bytes::{Buf, Bytes};
 use smallvec::SmallVec;
 
-use crate::keyspace::collection::{Collection, Entry, Tree, concat, damaged};
+use crate::keyspace::collection::{Collection, Entry, Found, Tree, concat, damaged};
 use crate::keyspace::{Failure, hash48};
+use crate::level::BULK_LEVEL;
 
 const SMALL_MEMBERS_MAX: u64 = 128;
 const HASH_BYTES: usize = 6;
+
+/// The members that are looked up in one pass over the tree.
+const LOOKUP_BATCH: usize = 1024;
 
 /// The attributes of a collection whose index is sorted by hash.
 const HASHED: &[u8] = &[1];
@@ -34,7 +38,98 @@ impl Collection<'_> {
             .transpose()
     }
 
-    /// The first bytes and the length of that value.
+    /// Calls `found` with the position and the value of each of `members` that exists, in any order.
+    pub(crate) fn find_members(
+        &self,
+        members: &[Bytes],
+        level: u16,
+        found: &mut Found<'_>,
+    ) -> Result<(), Failure> {
+        if level < BULK_LEVEL || self.is_small() {
+            for (position, member) in members.iter().enumerate() {
+                if let Some(value) = self.member(member)? {
+                    found(position, &value)?;
+                }
+            }
+            return Ok(());
+        }
+        for (batch, first) in members
+            .chunks(LOOKUP_BATCH)
+            .zip((0..).step_by(LOOKUP_BATCH))
+        {
+            let mut bytes =
+                Vec::with_capacity(batch.iter().map(|member| HASH_BYTES + member.len()).sum());
+            for member in batch {
+                bytes.extend_from_slice(&hash_prefix(hash48(member)));
+                bytes.extend_from_slice(member);
+            }
+            let mut keys = Vec::with_capacity(batch.len());
+            let mut rest = &bytes[..];
+            for (member, position) in batch.iter().zip(first..) {
+                let (key, later) = rest.split_at(HASH_BYTES + member.len());
+                keys.push((key, position));
+                rest = later;
+            }
+            keys.sort_unstable();
+            self.get_all(Tree::MAIN, &keys, found)?;
+        }
+        Ok(())
+    }
+
+    /// Whether an index of this many members is built in hash order, leaf by leaf.
+    pub(in crate::keyspace) fn fills_in_bulk(members: usize, level: u16) -> bool {
+        level >= BULK_LEVEL && members as u64 > SMALL_MEMBERS_MAX
+    }
+
+    /// Fills an empty index with members and their values. A repeated member is stored once.
+    pub(crate) fn fill_members<'m>(
+        &mut self,
+        members: impl ExactSizeIterator<Item = (&'m [u8], impl AsRef<[u8]>)>,
+        level: u16,
+    ) -> Result<(), Failure> {
+        assert_eq!(self.len(Tree::MAIN), 0, "the index is empty");
+        if !Self::fills_in_bulk(members.len(), level) {
+            for (member, value) in members {
+                self.put_member(member, value.as_ref())?;
+            }
+            return Ok(());
+        }
+        let mut sorted: Vec<_> = members
+            .map(|(member, value)| ((hash48(member), member), value))
+            .collect();
+        sorted.sort_by_key(|(key, _)| *key);
+        sorted.dedup_by_key(|(key, _)| *key);
+        self.set_attributes(HASHED);
+        let entries = sorted
+            .into_iter()
+            .map(|((hash, member), value)| (concat(&hash_prefix(hash), member), value));
+        self.append_all(Tree::MAIN, entries)
+    }
+
+    /// Removes distinct members, all of which must exist.
+    pub(in crate::keyspace) fn remove_members(
+        &mut self,
+        members: &[Bytes],
+        level: u16,
+    ) -> Result<(), Failure> {
+        if level < BULK_LEVEL || self.is_small() {
+            for member in members {
+                self.remove_member(member)?.ok_or_else(damaged)?;
+            }
+            return Ok(());
+        }
+        let mut sorted: Vec<_> = members
+            .iter()
+            .map(|member| (hash48(member), member))
+            .collect();
+        sorted.sort_unstable();
+        let keys = sorted
+            .into_iter()
+            .map(|(hash, member)| concat(&hash_prefix(hash), member));
+        self.remove_all(Tree::MAIN, keys)
+    }
+
+    /// The first bytes and the length of the value of `member`.
     pub(crate) fn member_head(&self, member: &[u8]) -> Result<Option<(Bytes, usize)>, Failure> {
         match self.is_small() {
             true => Ok(self
@@ -162,5 +257,10 @@ impl Collection<'_> {
 }
 
 fn hashed(member: &[u8]) -> SmallVec<[u8; 128]> {
-    concat(&hash48(member).to_be_bytes()[8 - HASH_BYTES..], member)
+    concat(&hash_prefix(hash48(member)), member)
+}
+
+fn hash_prefix(hash: u64) -> [u8; HASH_BYTES] {
+    let [_, _, prefix @ ..] = hash.to_be_bytes();
+    prefix
 }

@@ -9,6 +9,7 @@ use bytes::{Buf, Bytes};
 
 use crate::keyspace::collection::{Collection, Edit, Entry, Tree, concat, damaged};
 use crate::keyspace::{Failure, Kind, View};
+use crate::level::BULK_LEVEL;
 
 const BY_SCORE: Tree = Tree(1);
 const SIGN: u64 = 1 << 63;
@@ -146,6 +147,31 @@ impl<'a> SortedSet<'a> {
         old.as_deref().map(decode_score).transpose()
     }
 
+    /// Fills an empty set. A repeated member keeps its last score.
+    pub(crate) fn fill(&mut self, members: &[Scored], level: u16) -> Result<(), Failure> {
+        if Collection::fills_in_bulk(members.len(), level) {
+            let stored = members
+                .iter()
+                .map(|scored| (&scored.member[..], encode_score(scored.score)));
+            self.collection.fill_members(stored.clone(), level)?;
+            if self.len() == members.len() as u64 {
+                let mut sorted: Vec<_> = stored
+                    .map(|(member, score)| (u64::from_be_bytes(score), member))
+                    .collect();
+                sorted.sort_unstable();
+                let entries = sorted
+                    .into_iter()
+                    .map(|(score, member)| (concat(&score.to_be_bytes(), member), b""));
+                return self.collection.append_all(BY_SCORE, entries);
+            }
+            self.collection = self.collection.replacement();
+        }
+        for scored in members {
+            self.set(&scored.member, scored.score)?;
+        }
+        Ok(())
+    }
+
     /// Removes `member` and returns whether it existed.
     pub(crate) fn remove(&mut self, member: &[u8]) -> Result<bool, Failure> {
         let old = self.collection.remove_member(member)?;
@@ -157,9 +183,13 @@ impl<'a> SortedSet<'a> {
 
     /// Removes the members with these ranks, which must exist. Each may rewrite a page of the
     /// index, so the caller limits their number.
-    pub(crate) fn remove_range(&mut self, ranks: Range<u64>) -> Result<(), Failure> {
+    pub(crate) fn remove_range(&mut self, ranks: Range<u64>, level: u16) -> Result<(), Failure> {
         // The iterator borrows the collection, so members are read in batches of about this size.
-        const BATCH_BYTES: usize = 64 << 10;
+        let batch_bytes = if level >= BULK_LEVEL {
+            16 << 20
+        } else {
+            64 << 10
+        };
         let mut next = ranks.start;
         while next < ranks.end {
             let (mut batch, mut bytes) = (Vec::new(), 0);
@@ -167,7 +197,7 @@ impl<'a> SortedSet<'a> {
                 let member = scored?.member;
                 bytes += member.len();
                 batch.push(member);
-                if bytes >= BATCH_BYTES {
+                if bytes >= batch_bytes {
                     break;
                 }
             }
@@ -175,11 +205,7 @@ impl<'a> SortedSet<'a> {
                 return Err(damaged());
             }
             next += batch.len() as u64;
-            for member in batch {
-                self.collection
-                    .remove_member(&member)?
-                    .ok_or_else(damaged)?;
-            }
+            self.collection.remove_members(&batch, level)?;
         }
         self.collection.remove_range(BY_SCORE, ranks)
     }

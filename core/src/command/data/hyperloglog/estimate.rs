@@ -43,10 +43,16 @@ fn murmur_hash_64a(bytes: &[u8]) -> u64 {
 
 /// The estimated number of distinct elements.
 pub(super) fn cardinality(ranks: &Ranks) -> i64 {
-    let mut histogram = [0_u32; 64];
-    for rank in ranks {
-        histogram[usize::from(*rank)] += 1;
+    // Neighbours often have the same rank. With one counter, each increment would wait for the last.
+    let mut lanes = [[0_u32; 64]; 8];
+    for group in ranks.as_chunks::<8>().0 {
+        for (lane, rank) in lanes.iter_mut().zip(group) {
+            let count = &mut lane[usize::from(rank % 64)];
+            *count = count.wrapping_add(1);
+        }
     }
+    let histogram: [u32; 64] =
+        std::array::from_fn(|rank| lanes.iter().map(|lane| lane[rank]).sum());
     let share = |rank: u32| f64::from(histogram[rank as usize]) / REGISTERS as f64;
     // The mean of 2^-rank, with corrections for saturated and for empty registers.
     let saturated = tau(1.0 - share(RANK_BITS + 1));

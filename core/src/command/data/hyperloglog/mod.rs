@@ -1,6 +1,7 @@
 //! HyperLogLog commands. A sketch is a string with Redis's bytes, so GET and SET move it between
 //! the two.
 
+mod count_cache;
 mod estimate;
 mod sketch;
 mod sparse;
@@ -73,10 +74,16 @@ pub(crate) const ROWS: &[Spec] = &Family::HyperLogLog.rows([
         ),
 ]);
 
-fn load(view: &View<'_>, key: &[u8]) -> Result<Option<Sketch>, Failure> {
+fn stored_bytes(view: &View<'_>, key: &[u8]) -> Result<Option<Vec<u8>>, Failure> {
     // One more byte is enough to refuse a longer string.
-    let bytes = view.substring(key, |_| 0..SKETCH_BYTES_MAX + 1)?;
-    Ok(bytes.as_deref().map(Sketch::decode).transpose()?)
+    Ok(view.substring(key, |_| 0..SKETCH_BYTES_MAX + 1)?)
+}
+
+fn load(view: &View<'_>, key: &[u8]) -> Result<Option<Sketch>, Failure> {
+    Ok(stored_bytes(view, key)?
+        .as_deref()
+        .map(Sketch::decode)
+        .transpose()?)
 }
 
 fn store(txn: &mut Txn<'_>, key: &[u8], sketch: &Sketch) -> Result<(), Failure> {
@@ -107,7 +114,7 @@ fn pfadd(call: &Call<'_>, txn: &mut Txn<'_>) -> Answer {
         key,
         |_| 0..SKETCH_BYTES_MAX + 1,
         |piece| {
-            // Only a flat string has so long a piece that is not all zeros.
+            // Only a whole string has so long a piece that is not all zeros.
             if Sketch::is_unchanged_by(piece, &call.args[2..]) {
                 is_unchanged = true;
             } else {
@@ -132,9 +139,15 @@ fn pfadd(call: &Call<'_>, txn: &mut Txn<'_>) -> Answer {
     Ok(Reply::Int(changed.into()))
 }
 
-/// Always computes the count: caching it would turn a read into a log entry.
 fn pfcount(call: &Call<'_>, view: &View<'_>) -> Answer {
-    Ok(Reply::Int(cardinality(&union(view, &call.args[1..])?.0)))
+    let count = match &call.args[1..] {
+        [key] => match stored_bytes(view, key)? {
+            Some(bytes) => count_cache::count(key, bytes)?,
+            None => 0,
+        },
+        keys => cardinality(&union(view, keys)?.0),
+    };
+    Ok(Reply::Int(count))
 }
 
 fn pfmerge(call: &Call<'_>, txn: &mut Txn<'_>) -> Answer {
@@ -144,9 +157,7 @@ fn pfmerge(call: &Call<'_>, txn: &mut Txn<'_>) -> Answer {
     if has_dense {
         sketch.make_dense();
     }
-    for (index, rank) in ranks.iter().enumerate().filter(|(_, rank)| **rank > 0) {
-        sketch.raise(index, *rank);
-    }
+    sketch.raise_all(ranks);
     let bytes = sketch.encode();
     ResultSize::new(1, bytes.len() as u64)?.charge(txn)?;
     txn.set_string(key, &bytes, Expire::Keep)?;

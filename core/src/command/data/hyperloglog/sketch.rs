@@ -122,19 +122,26 @@ impl Sketch {
         }
     }
 
+    /// Raises each register to at least its rank in `ranks`.
+    pub(super) fn raise_all(&mut self, mut ranks: Ranks) {
+        if self.sparse().is_none() {
+            self.merge_into(&mut ranks);
+            return self.set_dense(&ranks);
+        }
+        for (index, rank) in ranks.iter().enumerate().filter(|(_, rank)| **rank > 0) {
+            self.raise(index, *rank);
+        }
+    }
+
+    fn set_dense(&mut self, ranks: &Ranks) {
+        self.registers = Registers::Dense(ranks.as_chunks().0.iter().copied().map(pack).collect());
+    }
+
     /// Returns whether it was sparse.
     pub(super) fn make_dense(&mut self) -> bool {
         let was_sparse = self.sparse().is_some();
         if was_sparse {
-            let packed = self
-                .ranks()
-                .as_chunks()
-                .0
-                .iter()
-                .copied()
-                .map(pack)
-                .collect();
-            self.registers = Registers::Dense(packed);
+            self.set_dense(&self.ranks());
         }
         was_sparse
     }
@@ -150,9 +157,13 @@ impl Sketch {
         match &self.registers {
             Registers::Sparse(sparse) => sparse.merge_into(ranks),
             Registers::Dense(packed) => {
-                for (ranks, bytes) in ranks.as_chunks_mut().0.iter_mut().zip(packed) {
-                    let ([a, b, c, d], [e, f, g, h]) = (*ranks, unpack(*bytes));
-                    *ranks = [e.max(a), f.max(b), g.max(c), h.max(d)];
+                // In two passes, so that the compiler vectorizes the second.
+                let mut own = [[0; 4]; REGISTERS / 4];
+                for (group, bytes) in own.iter_mut().zip(packed) {
+                    *group = unpack(*bytes);
+                }
+                for (rank, own) in ranks.iter_mut().zip(own.as_flattened()) {
+                    *rank = (*own).max(*rank);
                 }
             }
         }
@@ -161,14 +172,14 @@ impl Sketch {
 
 fn unpack([low, middle, high]: [u8; 3]) -> [u8; 4] {
     let bits = u32::from_le_bytes([low, middle, high, 0]);
-    let rank = |index: u32| (bits >> (6 * index)) as u8 % 64;
-    [rank(0), rank(1), rank(2), rank(3)]
+    let pairs = (bits & 0xfff) | (bits >> 12) << 16;
+    ((pairs & 0x003f_003f) | (pairs & 0x0fc0_0fc0) << 2).to_le_bytes()
 }
 
 fn pack(ranks: [u8; 4]) -> [u8; 3] {
-    let bits = ranks
-        .iter()
-        .rfold(0, |bits, rank| bits * 64 + u32::from(*rank));
+    let spread = u32::from_le_bytes(ranks);
+    let pairs = (spread & 0x003f_003f) | (spread & 0x3f00_3f00) >> 2;
+    let bits = (pairs & 0xfff) | (pairs >> 16) << 12;
     let [bytes @ .., _] = bits.to_le_bytes();
     bytes
 }

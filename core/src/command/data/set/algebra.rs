@@ -13,6 +13,7 @@ use crate::command::table::key_flags::KeyFlags;
 use crate::command::{Call, Failure, Spec};
 use crate::keyspace::collection::{Collection, Tree, damaged};
 use crate::keyspace::{Kind, Txn, View};
+use crate::level::BULK_LEVEL;
 use crate::resp::Reply;
 use crate::result_limit::ResultSize;
 
@@ -195,9 +196,7 @@ fn store(call: &Call<'_>, txn: &mut Txn<'_>, operation: Operation, event: &'stat
     let (members, size) = collect(operation, Sources::sets(&txn.view()), &call.args[2..])?;
     size.charge(txn)?;
     let (mut set, len) = (txn.view().new_collection(Kind::Set), members.len());
-    for member in members {
-        set.put_member(&member, b"")?;
-    }
+    set.fill_members(members.iter().map(|member| (&member[..], b"")), txn.level())?;
     // An empty result is reported only as a deletion.
     let event = (len > 0).then_some(event);
     txn.save(call.args[1], set.finish(), event.as_slice())?;
@@ -229,28 +228,48 @@ fn intersect_batch(
     candidates: &mut impl Iterator<Item = Result<Bytes, Failure>>,
     others: &[Operand<'_>],
 ) -> Result<Option<Vec<Bytes>>, Failure> {
-    let (mut batch, mut bytes) = (Vec::new(), 0);
-    while bytes < BATCH_BYTES
-        && let Some(member) = candidates.next().transpose()?
-    {
-        bytes += member.len();
-        batch.push(member);
-    }
+    let mut batch = next_batch(candidates)?;
     if batch.is_empty() {
         return Ok(None);
     }
     for other in others {
         let set = sources.open(other.key)?;
-        for member in std::mem::take(&mut batch) {
-            if set.member(&member)?.is_some() {
-                batch.push(member);
-            }
-        }
+        let mut shared = vec![false; batch.len()];
+        mark_found(&set, &batch, sources.view.level(), &mut shared)?;
+        let mut shared = shared.into_iter();
+        batch.retain(|_| shared.next() == Some(true));
         if batch.is_empty() {
             break;
         }
     }
     Ok(Some(batch))
+}
+
+fn next_batch(
+    members: &mut impl Iterator<Item = Result<Bytes, Failure>>,
+) -> Result<Vec<Bytes>, Failure> {
+    let mut batch = Vec::new();
+    let mut bytes = 0;
+    while bytes < BATCH_BYTES
+        && let Some(member) = members.next().transpose()?
+    {
+        bytes += member.len();
+        batch.push(member);
+    }
+    Ok(batch)
+}
+
+/// Marks the positions of the `members` that `set` has.
+fn mark_found(
+    set: &Collection<'_>,
+    members: &[Bytes],
+    level: u16,
+    marks: &mut [bool],
+) -> Result<(), Failure> {
+    Ok(set.find_members(members, level, &mut |position, _| {
+        marks[position] = true;
+        Ok(())
+    })?)
 }
 
 fn sintercard(call: &Call<'_>, view: &View<'_>) -> Answer {
@@ -273,9 +292,20 @@ pub(in crate::command) fn cardinality(
     let operands = operands(sources, keys)?;
     let smallest = sources.open(operands[0].key)?;
     let (mut candidates, mut count) = (members(&smallest), 0);
+    // The batches double, so that a low limit looks at few members.
+    let mut batch_len = if sources.view.level() >= BULK_LEVEL {
+        limit as usize
+    } else {
+        usize::MAX
+    };
     while count < limit
-        && let Some(common) = intersect_batch(sources, &mut candidates, &operands[1..])?
+        && let Some(common) = intersect_batch(
+            sources,
+            &mut candidates.by_ref().take(batch_len),
+            &operands[1..],
+        )?
     {
+        batch_len = batch_len.saturating_mul(2);
         count += common.len() as u64;
     }
     Ok(Reply::Int(count.min(limit) as i64))
@@ -326,7 +356,12 @@ pub(in crate::command) fn difference(
     ResultSize::new(len.saturating_sub(removable), 0)?;
     let mut shared = vec![false; len as usize];
     for other in others {
-        mark_shared(&first, &sources.open(other.key)?, &mut shared)?;
+        mark_shared(
+            &first,
+            &sources.open(other.key)?,
+            sources.view.level(),
+            &mut shared,
+        )?;
     }
     for (member, is_shared) in members(&first).zip(shared) {
         let member = member?;
@@ -337,13 +372,23 @@ pub(in crate::command) fn difference(
     Ok(())
 }
 
-/// Marks the ranks of `first` whose members `other` has too. Iterates the smaller of the two.
+/// Marks the ranks of `first` whose members `other` has too. Iterates the cheaper of the two.
 fn mark_shared(
     first: &Collection<'_>,
     other: &Collection<'_>,
+    level: u16,
     shared: &mut [bool],
 ) -> Result<(), Failure> {
-    if other.len(Tree::MAIN) < first.len(Tree::MAIN) {
+    /// Finding the rank of one member costs as much as passing this many in order.
+    const RANK_COST: u64 = 8;
+    if level >= BULK_LEVEL && other.len(Tree::MAIN) * RANK_COST >= first.len(Tree::MAIN) {
+        let mut candidates = members(first);
+        let mut rank = 0;
+        while let batch @ [_, ..] = &next_batch(&mut candidates)?[..] {
+            mark_found(other, batch, level, &mut shared[rank..])?;
+            rank += batch.len();
+        }
+    } else if other.len(Tree::MAIN) < first.len(Tree::MAIN) {
         for member in members(other) {
             if let Some(rank) = first.member_rank(&member?)? {
                 *shared.get_mut(rank as usize).ok_or_else(damaged)? = true;

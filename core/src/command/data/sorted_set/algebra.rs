@@ -13,9 +13,9 @@ use crate::command::table::columns::{Family, MovableKeys, Shape};
 use crate::command::table::flag_sets::{COSTLY, GROWS};
 use crate::command::table::key_flags::KeyFlags;
 use crate::command::{Answer, Call, Failure, Flags, Spec};
-use crate::keyspace::collection::{Collection, Tree, damaged};
+use crate::keyspace::collection::{Collection, Tree};
 use crate::keyspace::types::sorted_set::{Scored, decode_score, ordered_bits};
-use crate::keyspace::{Kind, Txn, View};
+use crate::keyspace::{self, Kind, Txn, View};
 use crate::level::{FIRST_LEVEL, REDIS_8_LEVEL, Redis};
 use crate::resp::Reply;
 use crate::result_limit::ResultSize;
@@ -314,22 +314,27 @@ impl<'a> Query<'a> {
     fn scored(&self, members: Vec<Bytes>) -> Result<Vec<Scored>, Failure> {
         let bytes = members.iter().map(|member| member.len() as u64).sum();
         self.limit_repetitions(|_| (members.len() as u64, bytes))?;
-        let mut result: Vec<_> = members
-            .into_iter()
-            .map(|member| Scored { member, score: 0.0 })
-            .collect();
+        let mut totals = vec![0.0; members.len()];
         for (at, input) in self.inputs.iter().enumerate() {
             let set = self.sources.open(input.key)?;
-            for total in &mut result {
-                let stored = set.member(&total.member)?.ok_or_else(damaged)?;
-                let score = self.score(input, &set, &stored)?;
-                match at {
-                    0 => total.score = nan_as_zero(score),
-                    _ => self.aggregate.add(&mut total.score, score),
-                }
-            }
+            set.find_members(
+                &members,
+                self.sources.view.level(),
+                &mut |position, stored| {
+                    let score = self.score(input, &set, stored)?;
+                    match at {
+                        0 => totals[position] = nan_as_zero(score),
+                        _ => self.aggregate.add(&mut totals[position], score),
+                    }
+                    Ok(())
+                },
+            )?;
         }
-        Ok(result)
+        Ok(members
+            .into_iter()
+            .zip(totals)
+            .map(|(member, score)| Scored { member, score })
+            .collect())
     }
 
     /// Each repetition of a key reads its members again, so the stored data would not bound the
@@ -349,7 +354,7 @@ impl<'a> Query<'a> {
         input: &Input<'_>,
         set: &Collection<'_>,
         stored: &[u8],
-    ) -> Result<f64, Failure> {
+    ) -> Result<f64, keyspace::Failure> {
         match (set.kind(), self.aggregate) {
             (Kind::Set, _) | (_, Aggregate::Count) => Ok(input.weight),
             _ => Ok(input.weight * decode_score(stored)?),

@@ -6,6 +6,7 @@ use crate::command::{Answer, Call, Failure};
 use crate::keyspace::collection::{Collection, Edit};
 use crate::keyspace::types::sorted_set::{Scored, SortedSet};
 use crate::keyspace::{self, Kind, Txn, View};
+use crate::level::BULK_LEVEL;
 use crate::resp::Reply;
 use crate::result_limit::ResultSize;
 
@@ -61,12 +62,23 @@ pub(super) fn write(
 pub(super) fn fill(
     empty: Collection<'_>,
     members: impl Iterator<Item = Member>,
+    level: u16,
 ) -> Result<(SortedSet<'_>, ResultSize), Failure> {
-    let (mut set, mut size) = (SortedSet::new(empty), ResultSize::default());
+    let mut set = SortedSet::new(empty);
+    let mut size = ResultSize::default();
+    let mut collected = Vec::new();
     for scored in members {
-        let Scored { member, score } = scored?;
-        size.add(member.len())?;
-        set.set(&member, score)?;
+        let scored = scored?;
+        size.add(scored.member.len())?;
+        if level >= BULK_LEVEL {
+            collected.push(scored);
+        } else {
+            // A result that turns out too large has counted this work.
+            set.set(&scored.member, scored.score)?;
+        }
+    }
+    if level >= BULK_LEVEL {
+        set.fill(&collected, level)?;
     }
     Ok((set, size))
 }
@@ -83,7 +95,7 @@ impl NewSet {
         view: &View<'_>,
         members: impl Iterator<Item = Member>,
     ) -> Result<Self, Failure> {
-        let (set, size) = fill(view.new_collection(Kind::SortedSet), members)?;
+        let (set, size) = fill(view.new_collection(Kind::SortedSet), members, view.level())?;
         Ok(NewSet {
             len: set.len(),
             edit: set.finish(),

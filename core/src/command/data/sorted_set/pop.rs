@@ -155,6 +155,6 @@ fn pop(
         Some(_) => output::array(call, window.count, set.range(ranks.clone(), reverse), true)?,
         None => output::element(set.at(ranks.start)?, true),
     };
-    Removal::new(set, ranks)?.save(txn, key, event)?;
+    Removal::new(set, ranks, txn.level())?.save(txn, key, event)?;
     Ok(Some(popped))
 }

@@ -73,7 +73,11 @@ pub(super) struct Removal {
 impl Removal {
     /// Works on the removed members or on the survivors, whichever are fewer. Fails if those
     /// exceed the result limit.
-    pub(super) fn new(mut set: SortedSet<'_>, ranks: Range<u64>) -> Result<Self, Failure> {
+    pub(super) fn new(
+        mut set: SortedSet<'_>,
+        ranks: Range<u64>,
+        level: u16,
+    ) -> Result<Self, Failure> {
         let removed = ranks.end - ranks.start;
         let kept = set.len() - removed;
         let mut size = ResultSize::new(removed.min(kept), 0)?;
@@ -81,11 +85,11 @@ impl Removal {
             let survivors = set
                 .range(0..ranks.start, false)
                 .chain(set.range(ranks.end..set.len(), false));
-            (set, size) = output::fill(set.index().replacement(), survivors)?;
+            (set, size) = output::fill(set.index().replacement(), survivors, level)?;
         } else {
             // The members are scattered over the index, which has about half of the pages.
             ResultSize::scattered(removed, set.index().page_bytes() / 2)?;
-            set.remove_range(ranks)?;
+            set.remove_range(ranks, level)?;
         }
         Ok(Removal {
             edit: set.finish(),
@@ -127,6 +131,6 @@ fn remove(call: &Call<'_>, txn: &mut Txn<'_>, by: By) -> Answer {
         By::Score => "zremrangebyscore",
         By::Lex => "zremrangebylex",
     };
-    Removal::new(set, ranks.clone())?.save(txn, call.args[1], event)?;
+    Removal::new(set, ranks.clone(), txn.level())?.save(txn, call.args[1], event)?;
     Ok(Reply::Int((ranks.end - ranks.start) as i64))
 }
