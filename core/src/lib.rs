@@ -16,6 +16,7 @@ pub mod failpoints;
 pub mod address;
 pub mod allowance;
 pub mod command;
+pub mod command_limit;
 mod compat;
 pub mod hex;
 pub mod json;

@@ -1,31 +1,26 @@
 //! Limits on results that a short command computes from stored data.
 //!
 //! All writes wait while one is applied, and its changes stay in memory until the entry ends. The
-//! limits decide the outcome of logged commands, so changing them needs a feature level.
+//! limits follow from the [`CommandLimit`] of the running command.
 
 use crate::allowance;
+use crate::command_limit::CommandLimit;
 use crate::keyspace::Txn;
 use crate::keyspace::collection::PAGE_BYTES;
 use crate::level::OPERATIONS_LEVEL;
-use crate::resp::{Reply, refusal};
+use crate::resp::Reply;
 use crate::work::Work;
-
-/// The most elements that one command may generate, sort or store.
-pub(crate) const RESULT_ELEMENTS_MAX: u64 = 1 << 21;
-
-/// The most bytes of such elements, or of a copied collection.
-pub(crate) const RESULT_BYTES_MAX: u64 = 256 << 20;
-
-/// The most bytes of stored results in one command batch; below level 11, in one log entry.
-const ENTRY_RESULT_BYTES_MAX: u64 = 512 << 20;
 
 /// Removing up to this many elements is an ordinary write.
 const SMALL_REMOVAL_MAX: u64 = 1024;
 
 /// The error for a result beyond the limits of one command.
 pub(crate) fn too_large() -> Reply {
-    Reply::error(format!(
-        "ERR result is too large: the limit is {RESULT_ELEMENTS_MAX} elements and {RESULT_BYTES_MAX} bytes"
+    let limit = CommandLimit::current();
+    limit.error(format!(
+        "ERR result is too large: the limit is {} elements and {} bytes",
+        limit.elements(),
+        limit.bytes()
     ))
 }
 
@@ -44,7 +39,8 @@ impl ResultSize {
     }
 
     fn within_limits(elements: u64, bytes: u64) -> Result<Self, Reply> {
-        if elements > RESULT_ELEMENTS_MAX || bytes > RESULT_BYTES_MAX {
+        let limit = CommandLimit::current();
+        if elements > limit.elements() || bytes > limit.bytes() {
             return Err(too_large());
         }
         Ok(ResultSize { elements, bytes })
@@ -69,10 +65,12 @@ impl ResultSize {
         let bytes = self.bytes + self.elements * ELEMENT_BYTES;
         Work::Written.count(bytes as usize);
         allowance::reserve(bytes as usize)?;
-        if txn.count_derived(bytes) > ENTRY_RESULT_BYTES_MAX {
-            return refusal(format!(
-                "ERR results stored by one batch of writes exceed {ENTRY_RESULT_BYTES_MAX} bytes; send fewer at a time"
-            ));
+        let limit = CommandLimit::current();
+        if txn.count_derived(bytes) > limit.stored_bytes() {
+            return Err(limit.error(format!(
+                "ERR results stored by one batch of writes exceed {} bytes; send fewer at a time",
+                limit.stored_bytes()
+            )));
         }
         Ok(())
     }
@@ -97,7 +95,7 @@ mod tests {
         }
         client.run("XGROUP CREATE s g 0");
         client.run("XREADGROUP GROUP g c STREAMS s >");
-        client.derived_bytes = ENTRY_RESULT_BYTES_MAX;
+        client.derived_bytes = CommandLimit::FIXED.stored_bytes();
         for line in ["SPOP set 1100", "XGROUP DELCONSUMER s g c", "SPOP set 1800"] {
             client.level = OPERATIONS_LEVEL;
             assert!(!client.run("SPOP set 2").is_error());

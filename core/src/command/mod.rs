@@ -199,7 +199,10 @@ pub fn run_read(spec: &Spec, call: &Call<'_>, view: &View<'_>) -> Result<Reply, 
     if !spec.accepts(call.args.len()) {
         return Ok(args::wrong_arity(spec));
     }
-    match contained(spec, || function(call, view)) {
+    match view
+        .command_limit()
+        .enforce(|| contained(spec, || function(call, view)))
+    {
         Ok(reply) if count_reply(&reply) > call.room => Ok(too_long()),
         Ok(reply) | Err(Failure::Answer(reply)) => Ok(reply),
         Err(Failure::Engine(error)) => Err(error),
@@ -285,12 +288,13 @@ fn execute(spec: &Spec, call: &Call<'_>, txn: &mut Txn<'_>) -> Result<Reply, sto
     }
     let savepoint = txn.savepoint();
     txn.exceeded_limit.set(None);
+    let limit = txn.command_limit();
     let run = || {
         let reply = function(call, txn)?;
         search::follow(txn)?;
         Ok(reply)
     };
-    match contained(spec, run) {
+    match limit.enforce(|| contained(spec, run)) {
         Ok(reply) if count_reply(&reply) > call.room => {
             txn.rollback(savepoint);
             Ok(too_long())
@@ -321,6 +325,8 @@ pub fn session_effect(spec: &Spec, args: &[&[u8]]) -> Option<Result<Effect, Repl
 pub enum Action {
     Effect(Effect),
     BackgroundSave,
+    /// Sends the kept reply of a request for which [`Spec::has_constant_reply`] holds.
+    ConstantReply,
     Sentinel(session::sentinel::Request),
     Cursor(data::search::session::CursorRequest),
     /// FT.CONFIG GET, whose shape depends on the protocol.

@@ -28,6 +28,7 @@ use super::source::Source;
 use super::view::View;
 use super::watch::History;
 use super::{Databases, Db, Failure, Limits, What, encoding, record, watch};
+use crate::command_limit::CommandLimit;
 use crate::storage::{Memtable, Read, Undo};
 use crate::work::RunningCommand;
 
@@ -69,6 +70,7 @@ pub struct Txn<'a> {
     replicated_ms: u64,
     seed: u64,
     limits: Limits,
+    command_limit: CommandLimit,
     /// Keyspace events, by their Redis names; `None` while disabled.
     events: Option<Vec<Event>>,
     /// Removals that are not in the history yet; `None` while no history is kept.
@@ -200,6 +202,7 @@ impl<'a> Txn<'a> {
             replicated_ms,
             seed: 0,
             limits: Limits::default(),
+            command_limit: CommandLimit::FIXED,
             events: None,
             removed: None,
             flushed: false,
@@ -272,6 +275,16 @@ impl<'a> Txn<'a> {
         self.limits = limits;
     }
 
+    #[doc(hidden)]
+    pub fn set_command_limit(&mut self, limit: CommandLimit) {
+        self.command_limit = limit;
+    }
+
+    #[doc(hidden)]
+    pub fn command_limit(&self) -> CommandLimit {
+        self.command_limit
+    }
+
     /// The cluster's feature level. Unless it was set, all features are on.
     #[doc(hidden)]
     pub fn level(&self) -> u16 {
@@ -321,6 +334,7 @@ impl<'a> Txn<'a> {
             self.now_ms(),
         )
         .at_level(self.level())
+        .with_command_limit(self.command_limit)
     }
 
     /// The log index of the entry.

@@ -15,6 +15,7 @@ use super::encoding::Place;
 use super::record::{Header, Kind, RecordMeta, State, Version};
 use super::source::Source;
 use super::{Databases, Db, Failure, KEY_BYTES_MAX, corruption, encoding, record};
+use crate::command_limit::CommandLimit;
 use crate::level::{FEATURE_LEVEL, Redis};
 use crate::storage::{self, Flow, Read, between, continue_if};
 use crate::work::{self, Work};
@@ -46,6 +47,7 @@ pub struct View<'a> {
     replicated_ms: u64,
     now_ms: u64,
     level: u16,
+    command_limit: CommandLimit,
     met_due: Cell<bool>,
     lookups: Cell<Lookups>,
 }
@@ -124,6 +126,7 @@ impl<'a> View<'a> {
             databases: self.databases,
             db,
             level: self.level,
+            command_limit: self.command_limit,
             ..Self::of(
                 self.source,
                 databases.state(db),
@@ -157,6 +160,7 @@ impl<'a> View<'a> {
             replicated_ms,
             now_ms: now_ms.max(replicated_ms),
             level: FEATURE_LEVEL,
+            command_limit: CommandLimit::FIXED,
             met_due: Cell::new(false),
             lookups: Cell::default(),
         }
@@ -168,6 +172,7 @@ impl<'a> View<'a> {
             databases: self.databases,
             db: self.db,
             level: self.level,
+            command_limit: self.command_limit,
             ..Self::of(self.source, self.state, 0, 0)
         }
     }
@@ -181,6 +186,21 @@ impl<'a> View<'a> {
     #[must_use]
     pub fn at_level(self, level: u16) -> Self {
         View { level, ..self }
+    }
+
+    /// The same view, for commands that execute under this limit.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_command_limit(self, command_limit: CommandLimit) -> Self {
+        View {
+            command_limit,
+            ..self
+        }
+    }
+
+    #[doc(hidden)]
+    pub fn command_limit(&self) -> CommandLimit {
+        self.command_limit
     }
 
     /// The release of Redis that commands on this view follow.

@@ -1,7 +1,9 @@
 //! An incremental parser for multibulk and inline requests.
 
+mod discard;
 mod inline;
 
+use self::discard::Discarding;
 use self::inline::split_inline;
 use super::number::parse_int;
 
@@ -202,6 +204,9 @@ pub struct RequestParser {
     /// The unescaped arguments of an inline request.
     inline: Vec<u8>,
     failed: Option<ProtocolError>,
+    /// See [`Self::discard_above`].
+    discards: bool,
+    discarding: Option<Discarding>,
     /// The last call returned a complete request, whose arguments borrowed from the parser.
     finished: bool,
 }
@@ -236,6 +241,8 @@ impl RequestParser {
             spans: Vec::new(),
             inline: Vec::new(),
             failed: None,
+            discards: false,
+            discarding: None,
             finished: false,
         }
     }
@@ -258,6 +265,7 @@ impl RequestParser {
             "the buffer lost bytes of an unfinished request"
         );
         let inline = match self.args_left {
+            None if self.discarding.is_some() => false,
             Some(_) => false,
             None => match buffer.first() {
                 Some(byte) => *byte != b'*',
@@ -310,6 +318,9 @@ impl RequestParser {
     }
 
     fn multibulk(&mut self, buffer: &[u8]) -> Result<Step, ProtocolError> {
+        if let Some(discarding) = self.discarding {
+            return self.discard(discarding, buffer);
+        }
         let mut left = match self.args_left {
             Some(left) => left,
             None => {
@@ -331,7 +342,7 @@ impl RequestParser {
                 let count = count.ok_or(ProtocolError::InvalidMultibulkLength)?;
                 let count = usize::try_from(count.max(0)).unwrap_or(usize::MAX);
                 if count > self.limits.args_max {
-                    return Err(ProtocolError::InvalidMultibulkLength);
+                    return self.refuse(count);
                 }
                 if count > self.limits.unauthenticated_args_max && !self.authenticated {
                     return Err(ProtocolError::UnauthenticatedMultibulkLength);

@@ -19,6 +19,7 @@ use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Mutex};
 
+use kvd_core::command_limit::CommandLimit;
 use kvd_core::lock::Locked as _;
 
 use self::limits::PoolSizes;
@@ -57,6 +58,7 @@ pub struct Admission {
     /// The proposer's last report.
     writes: Mutex<QueueStatus>,
     budget_bytes: AtomicUsize,
+    command_bytes_max: AtomicUsize,
 }
 
 /// A pool for each [`WorkClass`].
@@ -80,6 +82,7 @@ impl Admission {
             pushes: Arc::default(),
             writes: Mutex::default(),
             budget_bytes: AtomicUsize::default(),
+            command_bytes_max: AtomicUsize::default(),
         };
         admission.set_budget(budget_bytes);
         Arc::new(admission)
@@ -88,6 +91,16 @@ impl Admission {
     /// The node's whole memory budget.
     pub(crate) fn budget_bytes(&self) -> usize {
         self.budget_bytes.load(Relaxed)
+    }
+
+    /// The limit that the members' budgets allow, whatever the cluster's feature level.
+    pub(crate) fn command_limit(&self) -> CommandLimit {
+        CommandLimit::new(self.command_bytes_max.load(Relaxed) as u64)
+    }
+
+    pub(crate) fn set_command_limit(&self, limit: CommandLimit) {
+        self.command_bytes_max
+            .store(limit.bytes() as usize, Relaxed);
     }
 
     pub(crate) fn set_budget(&self, bytes: usize) {

@@ -19,6 +19,7 @@
 pub mod address;
 mod archive;
 mod client;
+mod command_limits;
 mod file;
 mod flags;
 mod http;
@@ -52,6 +53,7 @@ pub use self::archive::Location as ArchiveLocation;
 pub(crate) use self::archive::{ArchiveSettings, QUERY_REFUSED};
 #[doc(hidden)]
 pub use self::client::NodeAccess;
+pub(crate) use self::command_limits::SizeLimit;
 pub use self::flags::{node_flags, rewrite_arguments};
 pub(crate) use self::inert::InertParameters;
 pub(crate) use self::memory::MemoryPlan;

@@ -11,7 +11,7 @@ use serde::Deserialize;
 pub(super) const ENTRY_BYTES: RangeInclusive<usize> = 1 << 10..=512 << 20;
 
 /// Space in an entry in addition to the largest value, for the other arguments and the framing.
-const ENTRY_ROOM_BYTES: usize = 1 << 20;
+pub(super) const ENTRY_ROOM_BYTES: usize = 1 << 20;
 
 /// The consistency of a read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

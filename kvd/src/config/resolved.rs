@@ -72,6 +72,8 @@ impl NodeConfig {
         size_read_cache(&mut values, &given);
         values.archive_settings = values.resolve_archive(&mut warnings)?;
         values.log_size_is_set = given.contains(&"max-log-bytes");
+        values.entry_size_is_set =
+            given.contains(&"max-entry-bytes") || given.contains(&"proto-max-bulk-len");
         values.limits = ConfigLimits::for_entry_bytes(values.max_entry_bytes);
         let options = values.backend_opt.iter();
         values.backend_options = options.flat_map(|pair| engine_option(pair)).collect();

@@ -29,7 +29,7 @@ const U64_MAX: i128 = u64::MAX as i128;
 
 const PRIORITY: Integer = Integer(0..=I64_MAX);
 
-const ENTRY_BYTES_DEFAULT: usize = 64 << 20;
+pub(super) const ENTRY_BYTES_DEFAULT: usize = 64 << 20;
 
 /// Defines [`Values`] and [`rows`] from rows of the form `name: type = default, syntax, attributes;`.
 /// A row's doc comment is its help text. The fields under `derived` have no row.
@@ -89,6 +89,8 @@ settings! {
         memory: Option<MemoryPlan> = None;
         /// `max_log_bytes` was set, so it binds even if it equals the default.
         log_size_is_set: bool = false;
+        /// `max_entry_bytes` was set, so it also binds commands and transactions.
+        entry_size_is_set: bool = false;
         archive_settings: Option<ArchiveSettings> = None;
         /// A new node bootstraps a cluster immediately.
         bootstrap: bool = false;
@@ -124,9 +126,13 @@ settings! {
             Defaults("the engine that wrote the data directory, or redb");
         /// Engine option; repeatable. `kvd plugin info NAME` lists an engine's options
         backend_opt: Vec<String> = Vec::new(), List("KEY=VALUE", key_value), Live;
-        /// Maximum size of a value; a whole command may be 1 MiB larger. Use the same on every
-        /// member
+        /// Maximum size of a value. If it is set, a command or transaction may be only 1 MiB larger. Use
+        /// the same on every member
         max_entry_bytes: usize = ENTRY_BYTES_DEFAULT, ENTRY_SIZE;
+        /// Maximum size of the data that one command or script computes or changes; 0 means the
+        /// default. A request or transaction may have a quarter of it. Use the same on every member
+        max_command_bytes: Option<usize> = None, OffAt("0", Size(1 << 20..=64 << 30)),
+            Defaults("a quarter of the smallest member's memory budget, from 256 MiB to 2 GiB");
         /// Memory budget for cached values, unflushed changes and the engine's cache; 0 means the
         /// default. It does not limit the data: no key is evicted or refused
         maxmemory: Option<usize> = None, OffAt("0", Size(0..=U64_MAX)), Live,

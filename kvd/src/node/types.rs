@@ -2,6 +2,7 @@
 
 use std::sync::{Arc, OnceLock};
 
+use kvd_core::command_limit::CommandLimit;
 use kvd_core::keyspace::{self, Databases, Db, Ownership, State, View};
 use kvd_core::level::FEATURE_LEVEL;
 use kvd_core::resp::Reply;
@@ -91,6 +92,7 @@ pub struct Reading {
     now_ms: u64,
     /// The cluster's feature level.
     level: u16,
+    command_limit: CommandLimit,
     /// Present while a read of the engine waits for the disk.
     pub(crate) fetcher: Option<Arc<Fetcher>>,
 }
@@ -119,12 +121,17 @@ impl Reading {
             replicated_ms,
             now_ms,
             level: FEATURE_LEVEL,
+            command_limit: CommandLimit::FIXED,
             fetcher: None,
         }
     }
 
-    pub(crate) fn at_level(self, level: u16) -> Self {
-        Reading { level, ..self }
+    pub(crate) fn at_level(self, level: u16, limit: CommandLimit) -> Self {
+        Reading {
+            level,
+            command_limit: limit.at_level(level),
+            ..self
+        }
     }
 
     pub(crate) fn now_ms(&self) -> u64 {
@@ -180,7 +187,8 @@ impl Reading {
         };
         Ok(
             View::of_database(view, databases, db, self.replicated_ms, self.now_ms)
-                .at_level(self.level),
+                .at_level(self.level)
+                .with_command_limit(self.command_limit),
         )
     }
 
@@ -198,7 +206,11 @@ impl Reading {
                 *state.get_or_init(|| read)
             }
         };
-        Ok(View::with_state(view, state, self.replicated_ms, self.now_ms).at_level(self.level))
+        Ok(
+            View::with_state(view, state, self.replicated_ms, self.now_ms)
+                .at_level(self.level)
+                .with_command_limit(self.command_limit),
+        )
     }
 }
 

@@ -17,7 +17,7 @@ pub type Payload = EntryPayload<Proposal, Membership<NodeId, Member>>;
 type Result<T> = std::result::Result<T, Malformed>;
 
 const PAYLOAD_BLANK: u8 = 0;
-const PAYLOAD_NORMAL: u8 = 1;
+pub(super) const PAYLOAD_NORMAL: u8 = 1;
 const PAYLOAD_MEMBERSHIP: u8 = 2;
 
 /// Longest name or address of a member, in bytes.

@@ -2,7 +2,8 @@
 //!
 //! ```text
 //! entry   = format u8 | feature level u16 | time ms u64 | seed u64
-//!         | longest key u64 | longest value u64        with format 2 only
+//!         | longest key u64 | longest value u64        from format 2 on
+//!         | max-command-bytes u64                      with format 3 only
 //!         | groups u32 | group*
 //! group   = length u32 | flags u8 | origin u64 | sequence u64
 //!         | database u8                                with flag 4 only
@@ -21,6 +22,7 @@
 use std::sync::Arc;
 
 use bytes::{Buf as _, Bytes};
+use kvd_core::command_limit::CommandLimit;
 use kvd_core::keyspace::{Db, Limits};
 pub use kvd_core::level::FEATURE_LEVEL;
 
@@ -31,13 +33,16 @@ use crate::access::Caller;
 use crate::admission::Ticket;
 
 /// The highest format that this version reads.
-pub const FORMAT: u8 = 2;
+pub const FORMAT: u8 = 3;
 
 /// The format written while the limits are the defaults.
 const FORMAT_PLAIN: u8 = 1;
 
+/// The format with other limits on keys and values, below feature level 12.
+const FORMAT_SIZES: u8 = 2;
+
 /// Bytes of an entry before its first batch.
-const HEADER_BYTES: usize = 1 + 2 + 8 + 8 + 16 + 4;
+const HEADER_BYTES: usize = 1 + 2 + 8 + 8 + 24 + 4;
 
 /// All commands of the batch succeed, or none of them changes anything.
 const FLAG_ALL: u8 = 1;
@@ -466,18 +471,54 @@ pub struct Stamp {
     pub limits: Limits,
 }
 
+/// All that precedes an entry's batches: the successor of [`Stamp`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct EntryHeader {
+    pub(crate) stamp: Stamp,
+    pub(crate) command_limit: CommandLimit,
+}
+
+impl From<Stamp> for EntryHeader {
+    fn from(stamp: Stamp) -> Self {
+        EntryHeader {
+            stamp,
+            command_limit: CommandLimit::FIXED,
+        }
+    }
+}
+
+impl EntryHeader {
+    /// The lowest format that can hold it.
+    fn format(&self) -> u8 {
+        if self.command_limit != CommandLimit::FIXED {
+            FORMAT
+        } else if self.stamp.limits != Limits::default() {
+            FORMAT_SIZES
+        } else {
+            FORMAT_PLAIN
+        }
+    }
+}
+
 /// Encodes an entry.
 pub fn encode(stamp: Stamp, groups: &[Group]) -> Bytes {
+    encode_with_header(stamp.into(), groups)
+}
+
+pub(crate) fn encode_with_header(header: EntryHeader, groups: &[Group]) -> Bytes {
+    let stamp = header.stamp;
     let bytes = HEADER_BYTES + groups.iter().map(Group::bytes).sum::<usize>();
     let mut out = Vec::with_capacity(bytes);
-    let plain = stamp.limits == Limits::default();
-    out.push(if plain { FORMAT_PLAIN } else { FORMAT });
+    out.push(header.format());
     out.extend_from_slice(&stamp.level.to_le_bytes());
     out.extend_from_slice(&stamp.time_ms.to_le_bytes());
     out.extend_from_slice(&stamp.seed.to_le_bytes());
-    if !plain {
+    if header.format() >= FORMAT_SIZES {
         out.extend_from_slice(&stamp.limits.key_bytes_max.to_le_bytes());
         out.extend_from_slice(&stamp.limits.value_bytes_max.to_le_bytes());
+    }
+    if header.format() == FORMAT {
+        out.extend_from_slice(&header.command_limit.bytes().to_le_bytes());
     }
     out.extend_from_slice(&(groups.len() as u32).to_le_bytes());
     for group in groups {
@@ -512,6 +553,10 @@ pub(crate) fn level_of(bytes: &[u8]) -> Option<u16> {
 ///
 /// See [`DecodeError`].
 pub fn decode(bytes: Bytes) -> Result<(Stamp, Vec<Group>), DecodeError> {
+    decode_with_header(bytes).map(|(header, groups)| (header.stamp, groups))
+}
+
+pub(crate) fn decode_with_header(bytes: Bytes) -> Result<(EntryHeader, Vec<Group>), DecodeError> {
     let mut r = Reader::new(bytes);
     let format = r.u8("entry")?;
     if !(FORMAT_PLAIN..=FORMAT).contains(&format) {
@@ -533,19 +578,23 @@ pub fn decode(bytes: Bytes) -> Result<(Stamp, Vec<Group>), DecodeError> {
             },
         },
     };
+    let mut header = EntryHeader::from(stamp);
+    if format == FORMAT {
+        header.command_limit = CommandLimit::new(r.u64("entry")?);
+    }
     let count = r.u32("entry")?;
     let mut groups = Vec::with_capacity((count as usize).min(1024));
     for _ in 0..count {
         groups.push(Group::decode(&mut r)?);
     }
     r.finish("entry")?;
-    Ok((stamp, groups))
+    Ok((header, groups))
 }
 
 /// Decodes `data` as an entry, with all commands and preconditions of its batches. For fuzzing.
 #[doc(hidden)]
 pub fn fuzz_entries(data: &[u8]) {
-    let Ok((stamp, groups)) = decode(Bytes::copy_from_slice(data)) else {
+    let Ok((header, groups)) = decode_with_header(Bytes::copy_from_slice(data)) else {
         return;
     };
     for group in &groups {
@@ -553,9 +602,9 @@ pub fn fuzz_entries(data: &[u8]) {
         while let Ok(true) = commands.next_into(&mut args) {}
         let _ = group.preconditions(|_, _| {});
     }
-    // The default limits have two encodings.
-    if data[0] == FORMAT_PLAIN || stamp.limits != Limits::default() {
-        assert_eq!(&encode(stamp, &groups)[..], data);
+    // The default limits have several encodings.
+    if data[0] == header.format() {
+        assert_eq!(&encode_with_header(header, &groups)[..], data);
     }
 }
 

@@ -5,6 +5,7 @@ pub mod codec;
 pub mod entry;
 #[cfg(test)]
 pub(crate) mod fixtures;
+pub(crate) mod large;
 pub mod log;
 pub mod phases;
 pub mod reply_codec;

@@ -6,13 +6,12 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use kvd_core::allowance;
+use kvd_core::command_limit::CommandLimit;
 use kvd_core::resp::Reply;
 use tokio::time::Instant;
 
-/// The most bytes of Lua heap that a script may add. Its changes have the same limit.
-///
-/// Only this limit keeps Lua's lexer from CVE-2025-46819. Keep it well below 1 GiB.
-pub(super) const MEMORY_BYTES_MAX: usize = 256 << 20;
+/// Lua 5.1 keeps some lengths of strings in an `int`, so no setting allows a larger heap.
+const MEMORY_BYTES_MAX: u64 = 2 << 30;
 
 /// The script must stop. The reason is in its [`Budget`].
 #[derive(Debug)]
@@ -21,6 +20,7 @@ pub(super) struct Aborted;
 pub(super) struct Budget {
     began: Instant,
     time_limit: Duration,
+    pub(super) command_limit: CommandLimit,
     /// The name of the work in the time limit's error.
     subject: &'static str,
     /// Never cleared, so that a script cannot catch an abort.
@@ -35,6 +35,7 @@ impl Budget {
             began: Instant::now(),
             time_limit,
             subject,
+            command_limit: CommandLimit::FIXED,
             abort: OnceLock::new(),
             cancelled: None,
         }
@@ -42,6 +43,11 @@ impl Budget {
 
     pub(super) fn cancelled_by(self, cancelled: Option<Arc<AtomicBool>>) -> Self {
         Budget { cancelled, ..self }
+    }
+
+    /// The most bytes of Lua heap that the script may add. Its changes have the same limit.
+    pub(super) fn memory_bytes_max(&self) -> usize {
+        self.command_limit.bytes().min(MEMORY_BYTES_MAX) as usize
     }
 
     /// Whether writes wait for this script.
@@ -81,15 +87,16 @@ impl Budget {
 
     /// Aborts the script if it needs `bytes` of memory for one purpose, and may not have them.
     pub(super) fn check_memory(&self, bytes: usize) -> Result<(), Aborted> {
-        match bytes > MEMORY_BYTES_MAX {
-            true => Err(self.out_of_memory()),
-            false => Ok(()),
+        if bytes > self.memory_bytes_max() {
+            return Err(self.out_of_memory());
         }
+        Ok(())
     }
 
     pub(super) fn out_of_memory(&self) -> Aborted {
-        self.abort(Reply::error(format!(
-            "ERR script exceeded the memory limit of {MEMORY_BYTES_MAX} bytes; nothing was written"
+        self.abort(self.command_limit.error(format!(
+            "ERR script exceeded the memory limit of {} bytes; nothing was written",
+            self.memory_bytes_max()
         )))
     }
 

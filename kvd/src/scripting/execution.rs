@@ -7,6 +7,7 @@ use kvd_core::command::replicated::eval as catalog;
 use kvd_core::command::replicated::eval::{Catalog, Library, Request, RestorePolicy, Source};
 use kvd_core::command::replicated::ingest::check_writable;
 use kvd_core::command::{Failure, Spec};
+use kvd_core::command_limit::CommandLimit;
 use kvd_core::keyspace::{Db, LongSavepoint, Ownership, Txn, View};
 use kvd_core::level::Redis;
 use kvd_core::resp::{Reply, refusal};
@@ -35,6 +36,13 @@ impl Data<'_, '_> {
         match self {
             Data::Txn(txn, _) => Redis::at(txn.level()),
             Data::View { view, .. } => view.redis(),
+        }
+    }
+
+    pub(super) fn command_limit(&self) -> CommandLimit {
+        match self {
+            Data::Txn(txn, _) => txn.command_limit(),
+            Data::View { view, .. } => view.command_limit(),
         }
     }
 
@@ -184,9 +192,10 @@ impl<'e, 'a> Execution<'e, 'a> {
 
     pub(super) fn check_size(&self, reply_bytes: usize) -> Result<(), Reply> {
         let limit = self.allowance.bytes;
+        let setting = self.allowance.setting;
         match self.effects.bytes() + reply_bytes > limit {
             true => refusal(format!(
-                "ERR script's writes and reply exceed the size limit of {limit} bytes; nothing was written (max-entry-bytes)"
+                "ERR script's writes and reply exceed the size limit of {limit} bytes; nothing was written ({setting})"
             )),
             false => Ok(()),
         }

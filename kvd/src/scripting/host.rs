@@ -9,7 +9,7 @@ use kvd_core::level::Redis;
 use kvd_core::resp::{Protocol, Reply, refusal};
 use tokio::time::Instant;
 
-use super::budget::{Aborted, MEMORY_BYTES_MAX};
+use super::budget::Aborted;
 use super::execution::{Data, Execution};
 use super::lua::Host;
 use crate::access::Context;
@@ -54,7 +54,8 @@ impl Execution<'_, '_> {
         let call = Call {
             args,
             seed: self.next_seed(),
-            room: MEMORY_BYTES_MAX,
+            // Apply gives a logged write no more room than this constant.
+            room: self.budget.memory_bytes_max().min(command::REPLY_BYTES_MAX),
         };
         if self.audience.monitors().any() {
             let db = self.data.read(|view| Ok(view.db()))?;
@@ -80,6 +81,14 @@ impl Execution<'_, '_> {
             Kind::Write(_) => self.write(spec, &call)?,
             Kind::Session(_) => self.session(spec, args)?,
         };
+        if call.room < command::REPLY_BYTES_MAX && reply.is_error() && reply == command::too_long()
+        {
+            let text = format!(
+                "ERR replies of one request take more than {} bytes",
+                call.room
+            );
+            return Ok(self.budget.command_limit.error(text));
+        }
         Ok(match protocol {
             Protocol::Resp2 => spec.in_resp2(args, reply),
             Protocol::Resp3 => reply,

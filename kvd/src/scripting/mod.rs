@@ -74,6 +74,8 @@ pub(crate) struct ScriptContext<'a> {
 pub(crate) struct Allowance<'a> {
     /// The most bytes of effects and reply.
     pub(crate) bytes: usize,
+    /// The setting from which they follow.
+    pub(crate) setting: &'static str,
     /// Reserves disk space for this many bytes, and returns whether there is enough.
     pub(crate) reserve: &'a dyn Fn(usize) -> bool,
     /// Set when the log no longer wants the result. `None` for a read-only script.
@@ -128,6 +130,7 @@ impl Scripts {
     ) -> storage::Result<(Reply, ScriptReads)> {
         let allowance = Allowance {
             bytes: call.room,
+            setting: "max-entry-bytes",
             reserve: &|_| false,
             cancelled: None,
         };
@@ -158,12 +161,13 @@ impl Scripts {
         data: Data<'_, '_>,
         allowance: Allowance<'_>,
     ) -> storage::Result<(Reply, Effects)> {
-        let budget = match spec.script_operation() {
+        let mut budget = match spec.script_operation() {
             Some(
                 ScriptOperation::LoadLibrary | ScriptOperation::Restore | ScriptOperation::Stats,
             ) => Budget::new("FUNCTION LOAD", self.time_limit.min(LOAD_TIME_MAX)),
             _ => Budget::new("script", self.time_limit),
         };
+        budget.command_limit = data.command_limit();
         let follows = data.redis();
         let reports = follows.min(*self.reported_max.locked());
         let dialect = Dialect { follows, reports };

@@ -10,6 +10,7 @@ mod clients;
 mod cluster;
 mod config;
 mod connection;
+mod constant_replies;
 mod cursors;
 mod cut_off;
 mod download;

@@ -9,10 +9,12 @@ use super::backups::Backups;
 use super::blocked::BlockedClients;
 use super::clients::{ClientEntry, Clients};
 use super::config::{Configurator, fit_maxclients};
+use super::constant_replies::ConstantReplies;
 use super::cursors::Cursors;
 use super::cut_off::CutOff;
 use super::download::Downloads;
 use super::host::Host;
+use super::info::TtlSamples;
 use super::logins::Logins;
 use super::reads::{ReadExecutor, Reader, Views};
 use super::replies::ReplyStore;
@@ -52,6 +54,8 @@ pub(super) struct Operations {
     pub(super) config: Configurator,
     pub(super) backups: Arc<Backups>,
     pub(super) downloads: Downloads,
+    pub(super) ttl_samples: Arc<TtlSamples>,
+    pub(super) constant_replies: ConstantReplies,
     pub(super) run_id: String,
 }
 
@@ -132,6 +136,8 @@ impl Shared {
         let backups = Backups::new(host.clone(), settings.clone(), node.metrics, env.clone());
         let digits = [(); 3].map(|()| format!("{:016x}", env.random.next()));
         let operations = Operations {
+            constant_replies: ConstantReplies::default(),
+            ttl_samples: Arc::default(),
             cut_off,
             sentinel: sentinel.into(),
             config,

@@ -49,6 +49,8 @@ pub enum Role {
     Unsubscribe,
     /// Changes a search index, whose keys it does not name.
     ChangeIndex,
+    /// Describes the whole command table, unless it has arguments.
+    Describe,
 }
 
 /// How a session command relates to the other requests that its connection has sent.

@@ -8,12 +8,13 @@ use crate::command::session::module::is_of_module;
 use crate::command::table::columns::MovableKeys;
 use crate::command::table::flag_sets::ALWAYS;
 use crate::command::table::{TABLE, all, container, find_subcommand, syntax};
-use crate::command::{Flags, Group, Keys, Renames, Spec};
+use crate::command::{Flags, Group, Keys, Renames, Role, Spec};
 use crate::resp::{Reply, glob, refusal};
 
 pub(crate) const ROWS: &[Spec] =
     &[
         Spec::session("command", -1, |args| command(args, &Renames::default()))
+            .role(Role::Describe)
             .flags(Flags::SENTINEL)
             .flags(ALWAYS)
             .complexity("O(N) with N commands")
@@ -26,6 +27,7 @@ const COMMAND: &[Spec] = &Group::Connection.rows([
         .flags(ALWAYS)
         .about("2.8.13", "", "Returns the number of commands"),
     Spec::session("command|info", -2, |args| info(args, &Renames::default()))
+        .role(Role::Describe)
         .flags(ALWAYS)
         .complexity("O(N) with N commands")
         .about(
@@ -34,6 +36,7 @@ const COMMAND: &[Spec] = &Group::Connection.rows([
             "Returns arity, flags and keys of commands",
         ),
     Spec::session("command|docs", -2, |args| docs(args, &Renames::default()))
+        .role(Role::Describe)
         .flags(ALWAYS)
         .complexity("O(N) with N commands")
         .about(
@@ -42,6 +45,7 @@ const COMMAND: &[Spec] = &Group::Connection.rows([
             "Returns the documentation of commands",
         ),
     Spec::session("command|list", -2, |args| list(args, &Renames::default()))
+        .role(Role::Describe)
         .flags(ALWAYS)
         .complexity("O(N) with N commands")
         .about(
@@ -71,6 +75,14 @@ const COMMAND: &[Spec] = &Group::Connection.rows([
     ),
     container::help("command|help", "5.0.0"),
 ]);
+
+impl Spec {
+    /// Whether a request of `words` words gets the same long reply for as long as a node runs.
+    #[doc(hidden)]
+    pub fn has_constant_reply(&self, words: usize) -> bool {
+        self.is(Role::Describe) && words == self.arity.unsigned_abs() as usize
+    }
+}
 
 /// The answer of one of these rows on a node with other names. As in Redis, a renamed command is found
 /// by its new name and shown under its own, so that no reply reveals the new one.

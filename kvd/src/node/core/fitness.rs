@@ -59,6 +59,7 @@ impl Core {
         let has_leader = self.has_leader();
         let mut progress = self.board.progress(applied.index);
         progress.applied_term = applied.term;
+        progress.budget_mib = self.budget_mib();
         progress.hang = self.vitals.hang();
         progress.claims_stop |= self.willingness.is_stopping.load(Relaxed);
         if has_leader {
@@ -85,6 +86,25 @@ impl Core {
                 _ => None,
             },
         }
+    }
+
+    fn budget_mib(&self) -> u64 {
+        self.admission.budget_bytes() as u64 >> 20
+    }
+
+    /// Derives the limit on commands from the members' last reports. A member that has not reported
+    /// since this node started counts as small, because it will have to apply every entry.
+    pub(in crate::node) fn update_command_limit(&self) {
+        let others = self.members().into_iter().filter(|(id, _)| *id != self.id);
+        let budgets_mib = others.map(|(id, _)| {
+            let report = self.board.report_of(id, Duration::MAX);
+            report
+                .and_then(|report| report.fitness.progress)
+                .map_or(0, |progress| progress.budget_mib)
+        });
+        let smallest_mib = budgets_mib.fold(self.budget_mib(), u64::min);
+        self.admission
+            .set_command_limit(self.settings.command_limit(smallest_mib << 20));
     }
 
     pub(in crate::node) fn answer_fitness(&self) -> Response {

@@ -35,6 +35,7 @@ use super::judge::BEHIND_MS;
 use super::messages::{Request, Response};
 use super::setup::OnFatal;
 use super::timeouts::peer_timeout;
+use crate::admission::Admission;
 use crate::config::Values;
 use crate::env::{self, Env, Watched as _};
 use crate::exit_code;
@@ -97,6 +98,7 @@ pub(super) struct Core {
     pub(super) vitals: Vitals,
     pub(super) board: ProgressBoard,
     pub(super) willingness: Arc<Willingness>,
+    pub(super) admission: Arc<Admission>,
     /// The commit index at startup. Local reads wait until it is applied.
     pub(super) recover_to: u64,
     pub(super) recovered: AtomicBool,

@@ -75,6 +75,8 @@ pub(in crate::node) struct MemberProgress {
     pub(in crate::node) trial: Option<TrialReport>,
     /// It is stopping, has a grant to stop, or is asking for one.
     pub(in crate::node) claims_stop: bool,
+    /// Its memory budget.
+    pub(in crate::node) budget_mib: u64,
 }
 
 /// How long work has waited at each stage in the last few seconds.

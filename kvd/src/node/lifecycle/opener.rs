@@ -182,6 +182,7 @@ impl Opener {
             vitals: Default::default(),
             board: Default::default(),
             willingness: resources.willingness.clone(),
+            admission: resources.admission.clone(),
             recover_to,
             recovered: AtomicBool::new(false),
             leadership: watch::Sender::new(Leadership::Nobody),

@@ -408,7 +408,10 @@ impl Barrier {
         let now_ms = now_ms.max(replicated_ms);
         let mut reading = Reading::new(view, replicated_ms, now_ms);
         reading.fetcher = self.core.machine.fetcher().cloned();
-        Ok(reading.at_level(self.core.feature_level()))
+        Ok(reading.at_level(
+            self.core.feature_level(),
+            self.core.admission.command_limit(),
+        ))
     }
 }
 

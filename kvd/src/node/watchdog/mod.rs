@@ -96,6 +96,7 @@ impl Watchdog {
         let (mut logged_at, mut is_logged) = (None::<Instant>, false);
         let mut meter = ProgressMeter::default();
         for percent in INTERVAL_PERCENTS.into_iter().cycle() {
+            core.update_command_limit();
             let interval = SAMPLE_INTERVAL * percent / 100;
             let began = Instant::now();
             sleep(interval).await;

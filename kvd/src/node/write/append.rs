@@ -14,7 +14,8 @@ use crate::node::disk::grows;
 use crate::outcome;
 use crate::raft::apply::entries::batch::resets_time;
 use crate::raft::apply::entries::outcome::EntryOutcome;
-use crate::raft::entry::{Group, Stamp};
+use crate::raft::entry::{EntryHeader, Group, Stamp};
+use crate::raft::large::{extra_commit_time, on_worker_if_large};
 use crate::raft::{Proposal, ReplySlot, TypeConfig, entry};
 
 impl Proposer {
@@ -67,11 +68,15 @@ impl Proposer {
             seed: self.core.env.random.next(),
             limits: self.core.settings.limits.keyspace(),
         };
+        let header = EntryHeader {
+            stamp,
+            command_limit: self.core.admission.command_limit().at_level(stamp.level),
+        };
         let mut messages = Vec::new();
         let mut result = None;
         if scripted {
             let (prepared, took) = self
-                .prepare(term, stamp, &mut jobs, groups, &mut permit)
+                .prepare(term, header, &mut jobs, groups, &mut permit)
                 .await?;
             groups = prepared.groups;
             messages = prepared.messages;
@@ -84,16 +89,18 @@ impl Proposer {
         }
         let commands: usize = jobs.iter().map(|job| job.group.len()).sum();
         self.metrics.entry(commands as u64);
+        let size = groups.iter().map(Group::bytes).sum();
+        let encode = move || entry::encode_with_header(header, &groups);
+        let bytes = on_worker_if_large(&*self.core.env.workers, size, encode).await;
         let now = Instant::now();
         let phases = self.core.log.phases();
         if let Some(oldest) = jobs.iter().map(|job| job.ticket.arrived).min() {
             phases.queue.note(now.saturating_duration_since(oldest));
         }
         let proposal = Proposal {
-            bytes: entry::encode(stamp, &groups),
+            bytes,
             since: Some(now),
         };
-        drop(groups);
         let tip = result.map(|(computed, index, took)| {
             self.core
                 .machine
@@ -113,7 +120,9 @@ impl Proposer {
         let long = self.long.begin_entry(&jobs);
         let unanswered = self.lingering.begin_entry(jobs.len(), commands);
         let uncommitted = Arc::new(uncommitted);
-        let deadline = now + self.core.settings.write_timeout;
+        let (_, earlier_bytes) = self.core.board.uncommitted().unwrap_or_default();
+        let deadline =
+            now + self.core.settings.write_timeout + extra_commit_time(earlier_bytes + size);
         let appended = self.in_flight.add(jobs, &uncommitted, deadline);
         let held = (
             self.core.board.begin_commit(proposal.bytes.len()),

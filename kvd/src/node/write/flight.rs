@@ -10,7 +10,6 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use super::{ENTRY_BYTES_MAX, Job};
 use crate::raft::apply::entries::batch::resets_time;
-use crate::raft::apply::scripts::rehearsal::has_scripts;
 
 /// The limit on entries in flight, including committed ones that are not applied yet.
 pub(in crate::node) const ENTRIES_IN_FLIGHT_MAX: u32 = 12;
@@ -35,7 +34,7 @@ impl FlightShare {
     /// time or the level decides the stamp of the next.
     pub(super) fn of_entry<'j>(jobs: impl Iterator<Item = &'j Job> + Clone) -> Self {
         let changes_stamps = |job: &Job| job.raises.is_some() || resets_time(&job.group);
-        if jobs.clone().any(changes_stamps) || has_scripts(jobs.clone().map(|job| &job.group)) {
+        if jobs.clone().any(changes_stamps) || jobs.clone().any(|job| job.has_scripts) {
             return FlightShare::Usual;
         }
         FlightShare::of_request(jobs)

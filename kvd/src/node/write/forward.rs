@@ -27,8 +27,8 @@ use crate::node::types::Written;
 use crate::node::write::Proposer;
 use crate::outcome;
 use crate::raft::apply::entries::outcome::AppliedBatch;
-use crate::raft::apply::scripts::rehearsal::has_scripts;
 use crate::raft::entry::Group;
+use crate::raft::large::on_worker_if_large;
 use crate::raft::{Member, NodeId};
 
 /// The most reports of gone clients that one request has in flight.
@@ -224,22 +224,30 @@ impl Proposer {
         };
         // The leader enforces the deadlines, unless it runs an older version, and the transport
         // detects a dead one.
-        let patience = if is_checked || has_scripts(&groups) {
+        let patience = if is_checked || jobs.iter().any(|job| job.has_scripts) {
             self.forward_patience()
         } else {
             self.core.settings.write_timeout
         };
         let term = leader.term;
         let may_wait = permit.is_none() && self.core.feature_level() >= STEPS_LEVEL;
-        let request = Request::Forward {
+        let bytes = groups.iter().map(Group::bytes).sum();
+        let request = Arc::new(Request::Forward {
             term,
             groups,
             may_wait,
-        };
-        let asked = self
-            .core
-            .ask(leader.id, &leader.member, &request, sent.at + patience);
-        let mut asked = std::pin::pin!(async { outcomes(&request, asked.await) });
+        });
+        let mut asked = std::pin::pin!(async {
+            let shared = request.clone();
+            let encoded =
+                on_worker_if_large(&*self.core.env.workers, bytes, move || shared.encode()).await;
+            let answer = self
+                .core
+                .peers
+                .call(leader.id, &leader.member.raft_addr, encoded, patience)
+                .await;
+            outcomes(&request, self.core.understand(answer))
+        });
         let leads =
             |now: &Leadership| matches!(now, Leadership::Other { term: of, .. } if *of == term);
         let mut leadership = self.core.leadership_changes();
@@ -319,7 +327,7 @@ impl Proposer {
             Outcome::Refused => {
                 // The time that its script ran on the leader was no wait for a leader.
                 let is_over = job.hold_until <= Instant::now();
-                if is_over && !job.is_renewed && has_scripts([&job.group]) {
+                if is_over && !job.is_renewed && job.has_scripts {
                     job.hold_until += sent.at.elapsed();
                     job.is_renewed = true;
                 }

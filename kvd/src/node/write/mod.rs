@@ -65,6 +65,7 @@ use crate::env::BoxFuture;
 use crate::raft::apply::costs::BatchKind;
 use crate::raft::apply::entries::outcome::AppliedBatch;
 use crate::raft::apply::fetch::starts_with_blocking;
+use crate::raft::apply::scripts::rehearsal::has_scripts;
 use crate::raft::entry::{Group, GroupBuilder};
 use crate::{env, outcome};
 
@@ -97,6 +98,8 @@ pub(super) enum Outcome {
 pub(super) struct Job {
     group: Group,
     ticket: Ticket,
+    /// Found on the client's thread, since a transaction may have millions of commands.
+    has_scripts: bool,
     /// Computed when it is first needed.
     kind: OnceLock<Option<BatchKind>>,
     /// How long it is expected to execute; zero for a short batch.
@@ -133,6 +136,7 @@ impl Job {
         });
         let job = Job {
             grant: group.grant.take(),
+            has_scripts: has_scripts([&group]),
             group,
             ticket,
             kind: OnceLock::new(),

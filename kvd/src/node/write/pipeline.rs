@@ -13,7 +13,6 @@ use tokio::time::Instant;
 use crate::env::Watched as _;
 use crate::node::write::Proposer;
 use crate::raft::apply::scripts::precomputed::Overlay;
-use crate::raft::apply::scripts::rehearsal::has_scripts;
 use crate::raft::types::LogId;
 
 /// An appended entry whose result is known.
@@ -93,9 +92,8 @@ impl Proposer {
         let tip = self.pipeline.0.locked().clone()?;
         let should_start = self.uncommitted.is_reached() && {
             let queue = self.queue.locked();
-            let groups = || queue.iter().map(|job| &job.group);
-            tip.is_worth_overlapping(groups().map(|group| group.len()).sum())
-                && has_scripts(groups())
+            tip.is_worth_overlapping(queue.iter().map(|job| job.group.len()).sum())
+                && queue.iter().any(|job| job.has_scripts)
         };
         should_start.then(|| self.predecessors(term, tip))?
     }

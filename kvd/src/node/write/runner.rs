@@ -8,6 +8,7 @@ use tokio::time::Instant;
 
 use super::ENTRY_BYTES_MAX;
 use crate::access::Access;
+use crate::config::SizeLimit;
 use crate::env;
 use crate::node::core::Core;
 use crate::push::Audience;
@@ -16,7 +17,7 @@ use crate::raft::apply::scripts::precomputed::Overlay;
 use crate::raft::apply::scripts::rehearsal::{
     PreparedEntry, Rehearsal, RehearsalBase, RehearsalControl,
 };
-use crate::raft::entry::{Group, Stamp};
+use crate::raft::entry::{EntryHeader, Group};
 use crate::scripting::{Allowance, ScriptContext, Scripts};
 
 /// What scripts need of their node.
@@ -40,7 +41,7 @@ impl ScriptRunner {
     /// Also returns how long that took. `None` if the worker has panicked.
     pub(super) async fn rehearse(
         &self,
-        stamp: Stamp,
+        header: EntryHeader,
         groups: Vec<Group>,
         overlays: Vec<Arc<Overlay>>,
         control: Arc<RehearsalControl>,
@@ -52,10 +53,12 @@ impl ScriptRunner {
         let costs = self.core.machine.costs().clone();
         let (audience, access) = (self.audience.clone(), self.access.clone());
         let expiry_floor = self.core.machine.expiry_floor();
-        let bytes = script_bytes_max(self.core.settings.limits.group_bytes_max);
+        let SizeLimit { bytes, setting } =
+            self.core.settings.script_log_limit(header.command_limit);
         let run = move || {
             let allowance = Allowance {
                 bytes,
+                setting,
                 reserve: &|bytes| disk.spend(bytes),
                 cancelled: Some(&control.cancelled),
             };
@@ -67,7 +70,7 @@ impl ScriptRunner {
                     caller: None,
                     lists_reads: false,
                 },
-                stamp,
+                header,
                 allowance,
                 entry_bytes: ENTRY_BYTES_MAX,
                 control: &control,
@@ -83,13 +86,4 @@ impl ScriptRunner {
         let prepared = env::blocking(&*self.core.env.workers, run).await?;
         Some((prepared, began.elapsed()))
     }
-}
-
-/// The limit on the logged writes and replies of one batch's scripts. A client can split a large
-/// pipeline, but not a library's script, such as BullMQ's removal of a whole backlog at 200 to 450
-/// bytes a job.
-fn script_bytes_max(batch_bytes_max: usize) -> usize {
-    /// The entry must fit into a frame between members.
-    const CAP: usize = 512 << 20;
-    (4 * batch_bytes_max).min(CAP).max(batch_bytes_max)
 }

@@ -21,8 +21,8 @@ use crate::node::core::Leadership;
 use crate::node::write::Proposer;
 use crate::raft::apply::entries::batch::resets_time;
 use crate::raft::apply::entries::executor::Stop;
-use crate::raft::apply::scripts::rehearsal::{PreparedEntry, RehearsalControl, has_scripts};
-use crate::raft::entry::{Group, Stamp};
+use crate::raft::apply::scripts::rehearsal::{PreparedEntry, RehearsalControl};
+use crate::raft::entry::{EntryHeader, Group};
 
 /// A batch that still runs this long after its entry began is slow.
 const SLOW_AFTER: Duration = Duration::from_millis(250);
@@ -61,7 +61,7 @@ impl Drop for Run<'_> {
 }
 
 fn any(jobs: &[Job]) -> bool {
-    has_scripts(jobs.iter().map(|job| &job.group))
+    jobs.iter().any(|job| job.has_scripts)
 }
 
 impl Proposer {
@@ -115,7 +115,7 @@ impl Proposer {
     pub(super) async fn prepare(
         &self,
         term: u64,
-        stamp: Stamp,
+        header: EntryHeader,
         jobs: &mut Vec<Job>,
         groups: Vec<Group>,
         permit: &mut AppendPermit,
@@ -130,7 +130,7 @@ impl Proposer {
             .as_mut()
             .map(|predecessors| std::mem::take(&mut predecessors.overlays));
         let work = self.runner.rehearse(
-            stamp,
+            header,
             groups,
             overlays.unwrap_or_default(),
             run.control.clone(),
@@ -206,7 +206,11 @@ impl Proposer {
                 }
                 reject(
                     std::mem::take(jobs),
-                    &Reply::error("ERR transaction is too large (max-entry-bytes)"),
+                    &self
+                        .core
+                        .settings
+                        .script_log_limit(header.command_limit)
+                        .transaction_error(),
                 );
                 return None;
             }
@@ -222,7 +226,7 @@ impl Proposer {
                 "ERR a script in the same log entry did not stop at its time limit; nothing was written"
             }
         };
-        let (failed, others) = jobs.drain(..).partition(|job| has_scripts([&job.group]));
+        let (failed, others) = jobs.drain(..).partition(|job| job.has_scripts);
         reject(failed, &Reply::error(error));
         self.push_back_to_front(others);
         None

@@ -28,6 +28,7 @@ use super::position::Position;
 use super::scripts::prepared::SCRIPT_EFFECTS;
 use crate::env::{self, Workers};
 use crate::raft::entry::{self, Group, GroupBuilder, Rule};
+use crate::raft::large::on_worker_if_large;
 use crate::raft::types::{Entry, proposal_bytes};
 use crate::scripting::ScriptEffect;
 
@@ -46,6 +47,9 @@ const CLIENT_WAIT_MAX: Duration = Duration::from_secs(2);
 const INLINE_KEYS_MAX: usize = 2048;
 
 type Key = (Db, Vec<u8>);
+
+/// A command with its database.
+type Trial = (Db, &'static Spec, Vec<Vec<u8>>);
 
 /// The results must be kept until the commands have run.
 #[derive(new)]
@@ -120,7 +124,12 @@ impl Fetcher {
     }
 
     async fn fetch(&self, workers: &dyn Workers, groups: &[Group]) -> Vec<Fetched> {
-        let (mut keys, mut paged, mut fetched) = (keys_of(groups), BTreeSet::new(), Vec::new());
+        let bytes = groups.iter().map(Group::bytes).sum();
+        let groups: Arc<[Group]> = groups.into();
+        let named = groups.clone();
+        let mut keys = on_worker_if_large(workers, bytes, move || keys_of(&named)).await;
+        let mut paged = BTreeSet::new();
+        let mut fetched = Vec::new();
         if keys.len() <= INLINE_KEYS_MAX {
             self.drop_cached(&mut keys, &mut paged);
         }
@@ -132,17 +141,8 @@ impl Fetcher {
         if paged.is_empty() || !self.is_needed() {
             return fetched;
         }
-        let mut trials = Vec::new();
-        for_each_command(groups, |db, spec, args| {
-            if trial::can_try(spec, args)
-                && spec
-                    .keys_of(args)
-                    .any(|key| paged.contains(&(db, key.to_vec())))
-            {
-                trials.push((db, spec, args.iter().map(|arg| arg.to_vec()).collect()));
-            }
-        });
-        let run = |basis: &Basis<'_>, (db, spec, args): (Db, &'static Spec, Vec<Vec<u8>>)| {
+        let trials = on_worker_if_large(workers, bytes, move || trials_of(&groups, &paged)).await;
+        let run = |basis: &Basis<'_>, (db, spec, args): Trial| {
             let args: Vec<_> = args.iter().map(Vec::as_slice).collect();
             let position = (basis.mark.index, Position::time_of(basis.mark));
             trial::run(&basis.read, basis.databases, position, db, spec, &args);
@@ -255,6 +255,21 @@ fn keys_of(groups: &[Group]) -> Vec<Key> {
     keys.sort_by_cached_key(|(db, key)| (*db, encoding::slot(key), encoding::hash48(key)));
     keys.dedup();
     keys
+}
+
+/// The commands that may need the pages of one of the `paged` keys.
+fn trials_of(groups: &[Group], paged: &BTreeSet<Key>) -> Vec<Trial> {
+    let mut trials = Vec::new();
+    for_each_command(groups, |db, spec, args| {
+        if trial::can_try(spec, args)
+            && spec
+                .keys_of(args)
+                .any(|key| paged.contains(&(db, key.to_vec())))
+        {
+            trials.push((db, spec, args.iter().map(|arg| arg.to_vec()).collect()));
+        }
+    });
+    trials
 }
 
 /// Visits clients' commands, also those inside ONCE and among the effects of a script.

@@ -410,10 +410,9 @@ impl StateMachine {
     where
         S: Stream<Item = io::Result<EntryResponder<TypeConfig>>> + Unpin + OptionalSend,
     {
-        let mut entries = entries.map(|item| {
-            let (entry, responder) = item?;
-            io::Result::Ok((self.inner.log.with_proposal(entry)?, responder))
-        });
+        let mut entries = std::pin::pin!(entries.and_then(|(entry, responder)| async move {
+            Ok((self.inner.log.with_proposal(entry).await?, responder))
+        }));
         let mut more = true;
         while more && let Some(first) = entries.try_next().await? {
             let mut bytes = proposal_bytes(&first.0);

@@ -14,7 +14,8 @@ use super::check::{Change, End, Span, check};
 use super::journal::JournalState;
 use super::record::{Body, Id, LogTypes, Nothing, OutlineTypes, StoredVote};
 use crate::fs::sync_dir;
-use crate::raft::types::{LogId, Vote};
+use crate::raft::codec::proposal_payload_bytes;
+use crate::raft::types::{LogId, Proposal, Vote};
 
 /// Recent entries stay in memory for replication and apply.
 pub(super) const CACHE_BYTES: usize = 8 << 20;
@@ -32,7 +33,14 @@ pub(super) struct Slot {
     pub(super) at: u64,
     pub(super) len: u32,
     /// `None` once it is evicted from the cache.
-    pub(super) body: Option<Body>,
+    pub(super) body: Option<CachedBody>,
+}
+
+#[derive(Clone)]
+pub(super) enum CachedBody {
+    Encoded(Body),
+    /// Encoding it would copy it.
+    Large(Proposal),
 }
 
 /// The size of the cached tail of the log.
@@ -55,6 +63,16 @@ pub(super) struct Chunk {
 pub(super) struct ChunkFile {
     pub(super) path: PathBuf,
     handle: OnceLock<Arc<File>>,
+}
+
+impl CachedBody {
+    /// The length of its encoding.
+    pub(super) fn len(&self) -> usize {
+        match self {
+            CachedBody::Encoded(body) => body.0.len(),
+            CachedBody::Large(proposal) => proposal_payload_bytes(proposal.bytes.len()),
+        }
+    }
 }
 
 impl Cache {

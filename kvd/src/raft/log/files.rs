@@ -16,14 +16,17 @@ use raft_log::RaftWalTypes;
 use raft_log::chunked_wal::{ChunkedWal, Config, WalLock};
 
 use super::chunk::{
-    Action, Cache, Chunk, ChunkFile, Opened, Record, Slot, check_append, check_commit,
+    Action, Cache, CachedBody, Chunk, ChunkFile, Opened, Record, Slot, check_append, check_commit,
     check_truncate, check_vote, checkpoint_of, damaged, purge, refused,
 };
-use super::journal::{Flushed, Journal, JournalState, SyncJob, Visit};
+use super::journal::{Flushed, Journal, JournalState, LargeEntry, SyncJob, Visit};
+use super::pending::PendingRecords;
 use super::record::{Body, Id, LogTypes, StoredVote};
 use super::removal::{PurgedFile, Remover};
 use super::writer::{Rotation, Writer};
-use crate::raft::types::{LogId, Vote};
+use crate::raft::codec::Payload;
+use crate::raft::large::LARGE_ENTRY_BYTES;
+use crate::raft::types::{LogId, Proposal, Vote};
 
 /// Only whole chunks can be removed, so they are small relative to the log's size limit. Each costs
 /// a file descriptor.
@@ -45,7 +48,7 @@ pub struct FileJournal {
     /// The chunks that were closed since the last flush began.
     rotations: Vec<Rotation>,
     /// The open chunk's records since then.
-    pending: Vec<u8>,
+    pending: PendingRecords,
     /// Chunks to delete once their purge record is durable.
     removable: Vec<Arc<ChunkFile>>,
     flusher: Flusher,
@@ -135,7 +138,7 @@ impl FileJournal {
             closed,
             open,
             rotations: Vec::new(),
-            pending: Vec::new(),
+            pending: PendingRecords::default(),
             removable: Vec::new(),
             writer,
             flusher: Flusher::start()?,
@@ -155,11 +158,11 @@ impl FileJournal {
     /// Appends a record to the open chunk and returns its offset and length.
     fn put(&mut self, record: &Record) -> io::Result<(u64, u32)> {
         let at = self.open.end;
-        let before = self.pending.len();
-        let len = match record.encode(&mut self.pending) {
+        let before = self.pending.encoded.len();
+        let len = match record.encode(&mut self.pending.encoded) {
             Ok(len) => len,
             Err(error) => {
-                self.pending.truncate(before);
+                self.pending.encoded.truncate(before);
                 return Err(error);
             }
         };
@@ -231,23 +234,45 @@ impl FileJournal {
     }
 
     fn load(&self, slot: &Slot) -> io::Result<Body> {
-        if let Some(body) = &slot.body {
-            return Ok(body.clone());
+        match slot.body.clone() {
+            Some(CachedBody::Encoded(body)) => Ok(body),
+            Some(CachedBody::Large(proposal)) => Ok(Body::of(&Payload::Normal(proposal))),
+            None => self.read_job(slot)(),
         }
-        let n = self.closed.partition_point(|chunk| chunk.end <= slot.at);
+    }
+
+    /// A job that reads an entry from its file, which must have it.
+    fn read_job(&self, slot: &Slot) -> impl FnOnce() -> io::Result<Body> + use<> {
+        let Slot { id, at, len, .. } = *slot;
+        let n = self.closed.partition_point(|chunk| chunk.end <= at);
         let chunk = self.closed.get(n).unwrap_or(&self.open);
-        let mut bytes = vec![0; slot.len as usize];
-        chunk
-            .file
-            .handle()
-            .read_exact_at(&mut bytes, slot.at - chunk.start)?;
-        match Record::decode(&bytes[..])? {
-            Record::Action(Action::Append(id, body)) if id.0 == slot.id => Ok(body),
-            _ => Err(damaged(format!(
-                "entry {} is not at its recorded offset",
-                slot.id.index
-            ))),
+        let file = chunk.file.handle().clone();
+        let offset = at - chunk.start;
+        move || {
+            let mut bytes = vec![0; len as usize];
+            file.read_exact_at(&mut bytes, offset)?;
+            match Record::decode(&bytes[..])? {
+                Record::Action(Action::Append(found, body)) if found.0 == id => Ok(body),
+                _ => Err(damaged(format!(
+                    "entry {} is not at its recorded offset",
+                    id.index
+                ))),
+            }
         }
+    }
+
+    /// Indexes the entry whose record was just added.
+    fn add_slot(&mut self, id: LogId, at: u64, len: u32, body: CachedBody) -> io::Result<()> {
+        self.state.last = Some(id);
+        let slot = Slot {
+            id,
+            at,
+            len,
+            body: Some(body),
+        };
+        self.cache
+            .push(&mut self.entries, slot, self.writer.written());
+        self.rotate()
     }
 }
 
@@ -259,19 +284,43 @@ impl Journal for FileJournal {
         let Record::Action(Action::Append(_, body)) = record else {
             unreachable!("made above")
         };
-        self.state.last = Some(id);
-        let written = self.writer.written();
-        self.cache.push(
-            &mut self.entries,
-            Slot {
-                id,
-                at,
-                len,
-                body: Some(body),
+        self.add_slot(id, at, len, CachedBody::Encoded(body))
+    }
+
+    fn append_large(&mut self, id: LogId, proposal: Proposal) -> io::Result<()> {
+        check_append(&self.state, id).map_err(refused)?;
+        let at = self.open.end;
+        let len = self.pending.push_large(id, proposal.bytes.clone())?;
+        self.open.end += len as u64;
+        self.add_slot(
+            id,
+            at,
+            len as u32,
+            CachedBody::Large(Proposal::new(proposal.bytes)),
+        )
+    }
+
+    fn next_large(&self, from: u64, to: u64, bytes_max: usize) -> Option<LargeEntry> {
+        let begin = self.position(from);
+        let last_at = self.entries.get(begin)?.at.saturating_add(bytes_max as u64);
+        let slot = self
+            .entries
+            .range(begin..)
+            .take_while(|slot| slot.id.index < to && slot.at <= last_at)
+            .find(|slot| slot.len as usize >= LARGE_ENTRY_BYTES)?;
+        Some(LargeEntry {
+            id: slot.id,
+            load: match slot.body.clone() {
+                Some(CachedBody::Encoded(body)) => Box::new(move || body.payload()),
+                Some(CachedBody::Large(proposal)) => {
+                    Box::new(move || Ok(Payload::Normal(proposal)))
+                }
+                None => {
+                    let read = self.read_job(slot);
+                    Box::new(move || read()?.payload())
+                }
             },
-            written,
-        );
-        self.rotate()
+        })
     }
 
     fn truncate_after(&mut self, last: Option<LogId>) -> io::Result<()> {
@@ -331,7 +380,10 @@ impl Journal for FileJournal {
     }
 
     fn write_out(&mut self, bytes_max: usize) -> io::Result<Option<SyncJob>> {
-        if self.pending.len() > bytes_max || !self.rotations.is_empty() {
+        if self.pending.encoded.len() > bytes_max
+            || self.pending.has_large()
+            || !self.rotations.is_empty()
+        {
             return Ok(None);
         }
         Ok(Some(self.sync_job()))

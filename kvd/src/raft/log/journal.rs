@@ -9,7 +9,8 @@ use std::sync::{Arc, Mutex};
 use kvd_core::lock::Locked as _;
 
 use super::record::Body;
-use crate::raft::types::{LogId, Vote};
+use crate::raft::codec::Payload;
+use crate::raft::types::{LogId, Proposal, Vote};
 
 /// The log's vote, commit and purge state.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -33,6 +34,14 @@ pub type SyncJob = Box<dyn FnOnce() -> io::Result<()> + Send>;
 /// Visits entries in order until the visitor stops.
 pub type Visit<'a> = &'a mut dyn FnMut(LogId, &Body) -> ControlFlow<()>;
 
+/// A large proposal in a journal, which has not been read yet.
+#[doc(hidden)]
+pub struct LargeEntry {
+    pub(super) id: LogId,
+    /// May wait for the disk. It does not need the journal.
+    pub(super) load: Box<dyn FnOnce() -> io::Result<Payload> + Send>,
+}
+
 /// A sequence of records. Changes are visible at once, and durable when a later flush has ended.
 pub trait Journal: Send + Sync {
     /// Adds an entry after the last one.
@@ -41,6 +50,19 @@ pub trait Journal: Send + Sync {
     ///
     /// Writing failed.
     fn append(&mut self, id: LogId, body: Body) -> io::Result<()>;
+
+    /// As [`Self::append`]. A journal may leave the encoding of a large proposal to its flush.
+    #[doc(hidden)]
+    fn append_large(&mut self, id: LogId, proposal: Proposal) -> io::Result<()> {
+        self.append(id, Body::of(&Payload::Normal(proposal)))
+    }
+
+    /// The first entry from `from` on that would be slow to [read](Self::read), unless more than
+    /// `bytes_max` precede it or it is not before `to`.
+    #[doc(hidden)]
+    fn next_large(&self, _from: u64, _to: u64, _bytes_max: usize) -> Option<LargeEntry> {
+        None
+    }
 
     /// Drops the entries after `last`.
     ///

@@ -16,6 +16,7 @@ mod files;
 mod format;
 mod hold;
 mod journal;
+mod pending;
 mod preallocation;
 mod rebuild;
 mod record;

@@ -10,7 +10,7 @@
 //! writes by zero sectors.
 
 use std::fs::File;
-use std::io;
+use std::io::{self, BufWriter, Seek as _, SeekFrom, Write};
 use std::os::unix::fs::FileExt as _;
 
 use super::check::next_record;
@@ -63,6 +63,24 @@ impl Preallocation {
             }
         }
         Ok(())
+    }
+
+    /// Makes a long write at `at` in pieces. `fill` writes them, and returns their length.
+    pub(super) fn write_pieces(
+        &mut self,
+        mut file: &File,
+        at: u64,
+        fill: impl FnOnce(&mut dyn Write) -> io::Result<usize>,
+    ) -> io::Result<usize> {
+        self.short = 0;
+        self.cut(file, at)?;
+        // Other reads and writes name their offsets, so only this one uses the file's position.
+        file.seek(SeekFrom::Start(at))?;
+        let mut out = BufWriter::new(file);
+        let len = fill(&mut out)?;
+        out.flush()?;
+        self.len = at + len as u64;
+        Ok(len)
     }
 
     /// Writes a zero at `end`, the end of the records, so that the next sync has to reach the disk.

@@ -174,18 +174,26 @@ impl Body {
 }
 
 impl codeq::Encode for Body {
-    fn encode<W: Write>(&self, mut w: W) -> io::Result<usize> {
-        let len = u32::try_from(self.0.len())
-            .ok()
-            .filter(|len| *len <= PAYLOAD_BYTES_MAX)
-            .ok_or_else(|| io::Error::new(io::ErrorKind::InvalidInput, "the entry is too long"))?
-            .to_be_bytes();
-        w.write_all(&len)?;
-        w.write_all(&crc32fast::hash(&len).to_be_bytes())?;
-        w.write_all(&[VERSION])?;
-        w.write_all(&self.0)?;
-        Ok(9 + self.0.len())
+    fn encode<W: Write>(&self, w: W) -> io::Result<usize> {
+        write_body(&[&self.0], w)
     }
+}
+
+/// Writes the payload of an entry's record, whose body consists of `parts`. Returns its length.
+pub(super) fn write_body(parts: &[&[u8]], mut w: impl Write) -> io::Result<usize> {
+    let bytes: usize = parts.iter().map(|part| part.len()).sum();
+    let len = u32::try_from(bytes)
+        .ok()
+        .filter(|len| *len <= PAYLOAD_BYTES_MAX)
+        .ok_or_else(|| io::Error::new(io::ErrorKind::InvalidInput, "the entry is too long"))?
+        .to_be_bytes();
+    w.write_all(&len)?;
+    w.write_all(&crc32fast::hash(&len).to_be_bytes())?;
+    w.write_all(&[VERSION])?;
+    for part in parts {
+        w.write_all(part)?;
+    }
+    Ok(9 + bytes)
 }
 
 impl codeq::Decode for Body {

@@ -2,6 +2,7 @@
 
 mod activity;
 mod group_commit;
+mod large_reads;
 mod stream;
 
 use std::collections::{BTreeMap, VecDeque};
@@ -22,6 +23,7 @@ use tokio::sync::{oneshot, watch};
 use tokio::time::Instant;
 
 use self::activity::{LogActivity, SharedActivity};
+use super::chunk::CachedBody;
 use super::files::FileJournal;
 use super::format::{self, Identity, OpenError};
 use super::hold::{Hold, Holds};
@@ -31,6 +33,7 @@ use super::restart::{RestartError, RestartState, check_restart, kept_after_snaps
 use crate::env::Watched as _;
 use crate::fs::sync_dir;
 use crate::raft::codec::Payload;
+use crate::raft::large::LARGE_ENTRY_BYTES;
 use crate::raft::phases::Phases;
 use crate::raft::types::{Entry, LogId, NodeId, Proposal, TypeConfig, Vote};
 use crate::raft::vote_state::Standing;
@@ -418,11 +421,21 @@ impl RaftLogReader<TypeConfig> for LogStore {
         R: RangeBounds<u64> + Clone + Debug + OptionalSend,
     {
         let (from, to) = bounds(&range);
-        self.read(from, to, usize::MAX)
+        let mut entries = self.read_part(from, to).await?;
+        while let Some(last) = entries.last()
+            && last.log_id.index + 1 < to
+        {
+            let part = self.read_part(last.log_id.index + 1, to).await?;
+            if part.is_empty() {
+                break;
+            }
+            entries.extend(part);
+        }
+        Ok(entries)
     }
 
     async fn limited_get_log_entries(&mut self, from: u64, to: u64) -> io::Result<Vec<Entry>> {
-        self.read(from, to, READ_BYTES_MAX)
+        self.read_part(from, to).await
     }
 
     async fn entries_stream<R>(
@@ -507,7 +520,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     {
         let phases = &self.inner.phases;
         let now = Instant::now();
-        let bodies: Vec<(LogId, Body)> = entries
+        let bodies: Vec<(LogId, CachedBody)> = entries
             .into_iter()
             .map(|entry| {
                 if let Payload::Normal(Proposal {
@@ -516,7 +529,13 @@ impl RaftLogStorage<TypeConfig> for LogStore {
                 {
                     phases.append.note(now.saturating_duration_since(*since));
                 }
-                (entry.log_id, Body::of(&entry.payload))
+                let body = match entry.payload {
+                    Payload::Normal(proposal) if proposal.bytes.len() >= LARGE_ENTRY_BYTES => {
+                        CachedBody::Large(proposal)
+                    }
+                    payload => CachedBody::Encoded(Body::of(&payload)),
+                };
+                (entry.log_id, body)
             })
             .collect();
         if let Some((last, _)) = bodies.last() {
@@ -526,7 +545,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         metrics
             .entries
             .fetch_add(bodies.len() as u64, Ordering::Relaxed);
-        let bytes: usize = bodies.iter().map(|(_, body)| body.0.len()).sum();
+        let bytes: usize = bodies.iter().map(|(_, body)| body.len()).sum();
         metrics.bytes.fetch_add(bytes as u64, Ordering::Relaxed);
         crash_point!("log_append_before");
         self.inner.submit(Waiter::Append(callback), |journal| {
@@ -542,7 +561,10 @@ impl RaftLogStorage<TypeConfig> for LogStore {
                         expected - 1
                     )));
                 }
-                journal.append(id, body)?;
+                match body {
+                    CachedBody::Encoded(body) => journal.append(id, body)?,
+                    CachedBody::Large(proposal) => journal.append_large(id, proposal)?,
+                }
             }
             crash_point!("log_append_begun");
             Ok(())

@@ -11,6 +11,7 @@ use kvd_core::crash_point;
 use kvd_core::lock::Locked as _;
 
 use super::chunk::{Chunk, ChunkFile};
+use super::pending::PendingRecords;
 use super::preallocation::Preallocation;
 
 /// The buffer capacity that is kept between flushes.
@@ -18,7 +19,7 @@ const BUFFER_BYTES_KEPT: usize = 1 << 20;
 
 /// The last records of a chunk, and the file that follows it.
 pub(super) struct Rotation {
-    pub(super) records: Vec<u8>,
+    pub(super) records: PendingRecords,
     pub(super) next: Arc<ChunkFile>,
 }
 
@@ -62,12 +63,16 @@ impl Writer {
     }
 
     /// An empty buffer for the next records.
-    pub(super) fn buffer(&self) -> Vec<u8> {
-        std::mem::take(&mut self.spare.locked())
+    pub(super) fn buffer(&self) -> PendingRecords {
+        PendingRecords::in_buffer(std::mem::take(&mut self.spare.locked()))
     }
 
     /// Completes the `rotations`, appends `records`, and syncs.
-    pub(super) fn flush(&self, rotations: Vec<Rotation>, mut records: Vec<u8>) -> io::Result<()> {
+    pub(super) fn flush(
+        &self,
+        rotations: Vec<Rotation>,
+        records: PendingRecords,
+    ) -> io::Result<()> {
         let mut slot = self.tail.locked();
         let mut tail = slot
             .take()
@@ -83,26 +88,32 @@ impl Writer {
             tail.preallocation.restart();
             crash_point!("log_chunk_closed");
         }
-        if records.is_empty() {
+        if records.encoded.is_empty() && !records.has_large() {
             // Such a flush measures the disk.
             tail.preallocation.touch(&tail.file, tail.end)?;
         }
         self.write(&mut tail, &records)?;
         tail.file.sync_data()?;
         *slot = Some(tail);
-        records.clear();
-        records.shrink_to(BUFFER_BYTES_KEPT);
-        *self.spare.locked() = records;
+        let mut buffer = records.encoded;
+        buffer.clear();
+        buffer.shrink_to(BUFFER_BYTES_KEPT);
+        *self.spare.locked() = buffer;
         Ok(())
     }
 
-    fn write(&self, tail: &mut Tail, records: &[u8]) -> io::Result<()> {
-        if !records.is_empty() {
-            tail.preallocation.write(&tail.file, records, tail.end)?;
-            tail.end += records.len() as u64;
-            self.written
-                .fetch_add(records.len() as u64, Ordering::Release);
+    fn write(&self, tail: &mut Tail, records: &PendingRecords) -> io::Result<()> {
+        let mut len = records.encoded.len();
+        if records.has_large() {
+            len = tail
+                .preallocation
+                .write_pieces(&tail.file, tail.end, |out| records.write_to(out))?;
+        } else if len > 0 {
+            tail.preallocation
+                .write(&tail.file, &records.encoded, tail.end)?;
         }
+        tail.end += len as u64;
+        self.written.fetch_add(len as u64, Ordering::Release);
         Ok(())
     }
 }

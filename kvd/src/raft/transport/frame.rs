@@ -12,12 +12,14 @@ use std::io::{self, IoSlice};
 use std::pin::Pin;
 use std::time::Duration;
 
-use bytes::{Bytes, BytesMut};
+use bytes::{BufMut as _, Bytes, BytesMut};
 use derive_new::new;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
+use tokio::task::yield_now;
 use tokio::time::timeout;
 
 use crate::raft::codec::Malformed;
+use crate::raft::large::{LARGE_ENTRY_BYTES, PIECE_BYTES};
 
 /// Bytes of a frame before its body.
 pub(super) const HEAD_BYTES: usize = 20;
@@ -25,7 +27,7 @@ pub(super) const HEAD_BYTES: usize = 20;
 /// The smallest read buffer. A busy connection delivers many frames per read.
 const READ_BYTES_MIN: usize = 16 * 1024;
 
-/// The most memory reserved ahead of the data, whatever a length field claims.
+/// The most memory reserved ahead of the data, until a frame has proved to be large.
 const READ_BYTES_MAX: usize = 256 * 1024;
 
 /// Payloads of at least this size are written without a copy.
@@ -121,6 +123,8 @@ pub(super) struct FrameReader<R> {
     /// The bytes of a partial frame at the last call of [`FrameReader::advances`].
     #[new(default)]
     known: usize,
+    #[new(default)]
+    checksum: PartialChecksum,
     /// Longest frame, header included.
     limit: usize,
 }
@@ -134,14 +138,25 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
     /// The next frame. Cancel-safe.
     pub(super) async fn next(&mut self) -> Result<Frame, WireError> {
         loop {
-            if let Some(frame) = parse(&mut self.buffer, self.limit)? {
+            if let Some(frame) = parse_further(&mut self.buffer, self.limit, &mut self.checksum)? {
                 self.known = 0;
+                if frame.body.len() >= LARGE_ENTRY_BYTES {
+                    // The buffer must not keep the frame's memory.
+                    self.buffer = BytesMut::from(&self.buffer[..]);
+                }
                 return Ok(frame);
             }
             let missing = promised(&self.buffer).map_or(0, |len| 4 + len - self.buffer.len());
-            self.buffer
-                .reserve(missing.clamp(READ_BYTES_MIN, READ_BYTES_MAX));
-            if self.io.read_buf(&mut self.buffer).await? == 0 {
+            if self.buffer.len() < LARGE_ENTRY_BYTES {
+                self.buffer
+                    .reserve(missing.clamp(READ_BYTES_MIN, READ_BYTES_MAX));
+            } else {
+                // Growing in steps would copy it. The system provides the pages only as they are filled.
+                self.buffer.reserve(missing);
+                yield_now().await;
+            }
+            let mut room = (&mut self.buffer).limit(PIECE_BYTES);
+            if self.io.read_buf(&mut room).await? == 0 {
                 return Err(match self.buffer.is_empty() {
                     true => WireError::Closed,
                     false => WireError::Truncated,
@@ -165,8 +180,38 @@ fn promised(buffer: &BytesMut) -> Option<usize> {
     Some(u32::from_le_bytes(len) as usize)
 }
 
+/// The checksum of the part of a frame that has arrived.
+#[derive(Default)]
+struct PartialChecksum {
+    crc: crc32fast::Hasher,
+    covered: usize,
+}
+
+impl PartialChecksum {
+    fn extend_to(&mut self, arrived: &[u8]) {
+        if arrived.len() < HEAD_BYTES {
+            return;
+        }
+        if self.covered == 0 {
+            self.crc.update(&arrived[..4]);
+            self.covered = 8;
+        }
+        self.crc.update(&arrived[self.covered..]);
+        self.covered = arrived.len();
+    }
+}
+
 /// Takes a whole frame off the front of `buffer`, if there is one.
 pub(super) fn parse(buffer: &mut BytesMut, limit: usize) -> Result<Option<Frame>, WireError> {
+    parse_further(buffer, limit, &mut PartialChecksum::default())
+}
+
+/// As [`parse`], for a buffer whose start earlier calls have added to `checksum`.
+fn parse_further(
+    buffer: &mut BytesMut,
+    limit: usize,
+    checksum: &mut PartialChecksum,
+) -> Result<Option<Frame>, WireError> {
     let Some(len) = promised(buffer) else {
         return Ok(None);
     };
@@ -179,15 +224,13 @@ pub(super) fn parse(buffer: &mut BytesMut, limit: usize) -> Result<Option<Frame>
             limit,
         });
     }
+    checksum.extend_to(&buffer[..buffer.len().min(4 + len)]);
     if buffer.len() < 4 + len {
         return Ok(None);
     }
     let mut bytes = buffer.split_to(4 + len).freeze();
     let word = |at: usize| u32::from_le_bytes(bytes[at..at + 4].try_into().expect("four bytes"));
-    let mut crc = crc32fast::Hasher::new();
-    crc.update(&bytes[..4]);
-    crc.update(&bytes[8..]);
-    if crc.finalize() != word(4) {
+    if std::mem::take(checksum).crc.finalize() != word(4) {
         return Err(WireError::Checksum);
     }
     if bytes[10..12] != [0, 0] {
@@ -217,12 +260,22 @@ impl Segment {
     }
 }
 
+/// The place of a frame in a [`Burst`].
+#[derive(Clone, Copy)]
+struct FrameSpan {
+    segment: usize,
+    offset: usize,
+    bytes: usize,
+}
+
 /// Frames for one vectored write. Large payloads are not copied.
 #[derive(Default)]
 pub(super) struct Burst {
     segments: Vec<Segment>,
     /// Segment and offset where the frame that is being written begins.
     start: (usize, usize),
+    /// Large frames get their checksums when they are written.
+    unchecked: Vec<FrameSpan>,
     bytes: usize,
 }
 
@@ -295,20 +348,57 @@ impl Burst {
         let len = u32::try_from(total - 4)
             .expect("limits keep frames below 4 GiB")
             .to_le_bytes();
-        let mut crc = crc32fast::Hasher::new();
-        crc.update(&len);
-        crc.update(&self.segments[first].bytes()[offset + 8..]);
-        for segment in &self.segments[first + 1..] {
-            crc.update(segment.bytes());
+        let span = FrameSpan {
+            segment: first,
+            offset,
+            bytes: total,
+        };
+        self.head(span)[..4].copy_from_slice(&len);
+        self.bytes += total;
+        if total >= LARGE_ENTRY_BYTES {
+            self.unchecked.push(span);
+            return Ok(());
         }
-        let crc = crc.finalize().to_le_bytes();
-        let Segment::Own(head) = &mut self.segments[first] else {
+        let mut crc = crc32fast::Hasher::new();
+        self.checked_parts(span).for_each(|part| crc.update(part));
+        self.head(span)[4..8].copy_from_slice(&crc.finalize().to_le_bytes());
+        Ok(())
+    }
+
+    fn head(&mut self, span: FrameSpan) -> &mut [u8] {
+        let Segment::Own(bytes) = &mut self.segments[span.segment] else {
             unreachable!("a frame begins in an owned segment");
         };
-        head[offset..offset + 4].copy_from_slice(&len);
-        head[offset + 4..offset + 8].copy_from_slice(&crc);
-        self.bytes += total;
-        Ok(())
+        &mut bytes[span.offset..]
+    }
+
+    /// The bytes of a frame that its checksum covers.
+    fn checked_parts(&self, span: FrameSpan) -> impl Iterator<Item = &[u8]> + Send {
+        let head = &self.segments[span.segment].bytes()[span.offset..];
+        let rest = self.segments[span.segment + 1..].iter().map(Segment::bytes);
+        let mut left = span.bytes - 4;
+        [&head[..4], &head[8..]]
+            .into_iter()
+            .chain(rest)
+            .map(move |part| {
+                let own = &part[..part.len().min(left)];
+                left -= own.len();
+                own
+            })
+    }
+
+    async fn add_large_checksums(&mut self) {
+        while let Some(&span) = self.unchecked.last() {
+            let mut crc = crc32fast::Hasher::new();
+            for part in self.checked_parts(span) {
+                for piece in part.chunks(PIECE_BYTES) {
+                    crc.update(piece);
+                    yield_now().await;
+                }
+            }
+            self.head(span)[4..8].copy_from_slice(&crc.finalize().to_le_bytes());
+            self.unchecked.pop();
+        }
     }
 
     /// Writes and clears all buffered frames. `stall` bounds each wait for progress, not the total
@@ -318,6 +408,7 @@ impl Burst {
         io: &mut (impl AsyncWrite + Unpin),
         stall: Duration,
     ) -> Result<(), WireError> {
+        self.add_large_checksums().await;
         let (mut at, mut skip) = (0, 0);
         while at < self.segments.len() {
             if self.segments[at].bytes().len() == skip {
@@ -325,13 +416,17 @@ impl Burst {
                 continue;
             }
             let mut slices = Vec::with_capacity(SLICES_MAX.min(self.segments.len() - at));
-            slices.push(IoSlice::new(&self.segments[at].bytes()[skip..]));
-            slices.extend(
-                self.segments[at + 1..]
-                    .iter()
-                    .take(SLICES_MAX - 1)
-                    .map(|segment| IoSlice::new(segment.bytes())),
-            );
+            let first = &self.segments[at].bytes()[skip..];
+            let rest = self.segments[at + 1..].iter().map(Segment::bytes);
+            let mut room = LARGE_ENTRY_BYTES;
+            for bytes in std::iter::once(first).chain(rest).take(SLICES_MAX) {
+                let part = &bytes[..bytes.len().min(room)];
+                slices.push(IoSlice::new(part));
+                room -= part.len();
+            }
+            if room == 0 {
+                yield_now().await;
+            }
             let write = poll_fn(|cx| Pin::new(&mut *io).poll_write_vectored(cx, &slices));
             let mut n = match timeout(stall, write).await {
                 Ok(n) => n?,

@@ -11,6 +11,10 @@ const LOAD: &str = "load";
 /// Parsing is quadratic for some inputs, so the budget is checked after each piece of this size.
 const PIECE_BYTES: usize = 1024;
 
+/// Only this limit keeps the lexer from CVE-2025-46819: it counts the `=` of a long bracket in an `int`,
+/// which takes a token of 1 GiB or more to overflow. It is the longest argument of a request.
+const CODE_BYTES_MAX: usize = 512 << 20;
+
 /// The first byte of bytecode, which Lua does not verify reliably.
 const BYTECODE_MARK: u8 = 0x1b;
 
@@ -26,6 +30,11 @@ pub(super) fn install(lua: &Lua, helpers: &Table) -> Result<()> {
 pub(super) fn compile(lua: &Lua, code: &[u8], name: &[u8]) -> Result<Function> {
     if code.first() == Some(&BYTECODE_MARK) {
         return Err(Error::runtime("bytecode cannot be loaded"));
+    }
+    if code.len() > CODE_BYTES_MAX {
+        return Err(Error::runtime(format!(
+            "code is longer than {CODE_BYTES_MAX} bytes"
+        )));
     }
     let load: Function = lua.named_registry_value(LOAD)?;
     let mut pieces = code.chunks(PIECE_BYTES);

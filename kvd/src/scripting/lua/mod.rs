@@ -35,7 +35,7 @@ use self::bridge::Ending;
 pub use self::fuzz::{fuzz_json, fuzz_msgpack, fuzz_patterns, fuzz_structs};
 use self::native::{Run, run};
 use self::recent::Recent;
-use super::budget::{Aborted, Budget, MEMORY_BYTES_MAX};
+use super::budget::{Aborted, Budget};
 use super::shebang;
 
 /// Instructions between two checks of the budget. Few, because one may copy a long string.
@@ -145,11 +145,10 @@ impl Interpreter {
 
     /// Starts the work for one command.
     pub(super) fn begin(&mut self, budget: Arc<Budget>, seed: u64) {
+        let limit = self.lua.used_memory() + budget.memory_bytes_max();
         self.lua
             .set_app_data(Run::new(budget, seed, self.dialect.follows));
-        // Only this limit keeps the lexer from CVE-2025-46819: it counts the `=` of a long bracket in
-        // an `int`, which takes a token of 1 GiB or more to overflow.
-        let limit = self.lua.used_memory() + MEMORY_BYTES_MAX;
+
         self.lua
             .set_memory_limit(limit)
             .expect("mlua allocates for a vendored Lua");

@@ -134,7 +134,10 @@ impl BatchStep {
         match self {
             BatchStep::Reply(_) | BatchStep::Command(_) => false,
             BatchStep::Blocking(_) => true,
-            BatchStep::Local(request, _) => request.spec.batching() != Batching::Joins,
+            BatchStep::Local(request, action) => {
+                request.spec.batching() != Batching::Joins
+                    || matches!(action.as_deref(), Some(Action::ConstantReply))
+            }
             BatchStep::Transaction(transaction) => transaction.runs_alone,
         }
     }

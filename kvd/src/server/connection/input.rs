@@ -15,6 +15,8 @@ pub(super) enum NextInput {
     Incomplete(usize),
     /// A protocol error, after which the connection closes.
     Invalid(Reply),
+    /// A request with more than this many arguments. The following calls discard it.
+    TooManyArgs(usize),
     Http,
 }
 
@@ -42,6 +44,9 @@ pub(super) fn next_input(
             }
             Parsed::Nothing { consumed } => {
                 input.advance(consumed);
+                if let Some(args_max) = parser.take_refusal() {
+                    return NextInput::TooManyArgs(args_max);
+                }
                 continue;
             }
             Parsed::Error(error) => return NextInput::Invalid(error.to_reply()),

@@ -213,6 +213,11 @@ impl Connection {
                     self.planner.batch().push(BatchStep::Reply(reply));
                     self.session.close();
                 }
+                NextInput::TooManyArgs(args_max) => {
+                    let text = format!("ERR request has more than {args_max} arguments");
+                    let error = self.shared.admission.command_limit().error(text);
+                    self.planner.reject(&mut self.session, error);
+                }
                 NextInput::Http => {
                     tracing::warn!(client = %self.session.entry.addr, "HTTP request on the client port");
                     self.execute_batch().await?;
@@ -306,6 +311,8 @@ impl Connection {
         self.session.refresh_settings(&self.shared.settings);
         let is_authenticated = self.session.is_authenticated();
         self.parser.set_authenticated(is_authenticated);
+        self.parser
+            .discard_above(self.shared.admission.command_limit().elements() as usize);
         let mut limit = self.session.settings().client_query_buffer_limit;
         if !is_authenticated {
             limit = limit.min(UNAUTHENTICATED_QUERY_BYTES_MAX);

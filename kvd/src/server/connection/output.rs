@@ -3,6 +3,7 @@
 use std::io;
 use std::sync::Arc;
 
+use bytes::Bytes;
 use kvd_core::command::session::effect::ReplyMode;
 use kvd_core::resp::{self, Protocol, Reply};
 use kvd_core::search::cursor::framed_row;
@@ -69,6 +70,14 @@ impl ReplyWriter {
             self.metrics.error(prefix);
         }
         resp::write(reply, protocol, &mut self.socket.out);
+    }
+
+    /// As [`Self::put`], for an encoded reply that is no error.
+    pub(super) fn put_encoded(&mut self, reply: &Bytes) {
+        if self.is_on() {
+            self.socket.out.put_shared(reply);
+        }
+        self.end_skip();
     }
 
     /// Encodes the confirmations of subscriptions, which CLIENT REPLY does not suppress.

@@ -125,7 +125,7 @@ pub(super) async fn handle(session: &mut Session, shared: &Shared, action: Actio
         Action::SetSlot(slot, form) => shards::set_slot(host, routing, slot, form).await,
         Action::ResetTime => host.administer(Admin::ResetTime).await,
         // See `prepare` and `connection::execute::local`.
-        Action::Select(_) | Action::Sync => internal(),
+        Action::Select(_) | Action::Sync | Action::ConstantReply => internal(),
     }
 }
 

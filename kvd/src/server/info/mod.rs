@@ -1,20 +1,21 @@
 //! The sections of INFO. docs/operate/monitoring.md lists the fields whose meaning differs from
 //! Redis's.
 
+mod keyspace;
 mod memory_stats;
 mod usage;
 
-use std::fmt::Display;
+use std::fmt::{Display, Write as _};
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
 use kvd_core::command::replicated::eval::cached_scripts;
 use kvd_core::command::session::effect::ClientKind;
-use kvd_core::keyspace::{Failure, View};
 use kvd_core::lock::Locked as _;
 use kvd_core::pubsub::Family;
 
+pub(super) use self::keyspace::TtlSamples;
 pub(super) use self::memory_stats::memory_stats;
 use self::usage::{Usage, human};
 use super::clients::ClientEntry;
@@ -22,11 +23,14 @@ use super::cluster;
 use super::host::InfoSection;
 use super::reads::local::{count_keys, read_locally};
 use super::shared::Shared;
+use crate::metrics::LOG_LINES_DROPPED;
 use crate::metrics::status::Gauges;
-use crate::metrics::{LOG_LINES_DROPPED, line};
 use crate::node::Status;
 
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Room for the default sections.
+const USUAL_BYTES: usize = 8 << 10;
 
 /// The text of one INFO reply, while it is built. It reports on every part.
 pub(super) struct Info<'a> {
@@ -50,7 +54,7 @@ impl<'a> Info<'a> {
             mode: shared.settings.get().mode(),
             usage: LazyLock::new(Usage::now),
             cached_scripts: None,
-            out: String::new(),
+            out: String::with_capacity(USUAL_BYTES),
         }
     }
 
@@ -93,7 +97,9 @@ impl<'a> Info<'a> {
         }
         if wanted("keyspace") {
             self.heading("Keyspace");
-            let databases = read_locally(host, env, |view| keyspace(view).ok()).await;
+            let samples = self.shared.operations.ttl_samples.clone();
+            let databases =
+                read_locally(host, env, move |view| samples.keyspace_fields(view).ok()).await;
             self.fields(databases.unwrap_or_default());
         }
         self.out
@@ -129,7 +135,9 @@ impl<'a> Info<'a> {
     }
 
     fn field(&mut self, name: &str, value: impl Display) {
-        line(&mut self.out, name, &value.to_string());
+        self.out.extend([name, ":"]);
+        write!(self.out, "{value}").expect("writing to a string succeeds");
+        self.out.push_str("\r\n");
     }
 
     fn fields(&mut self, fields: impl IntoIterator<Item = (impl AsRef<str>, impl Display)>) {
@@ -197,6 +205,10 @@ impl<'a> Info<'a> {
             self.field(name, bytes);
             self.field(&format!("{name}_human"), human(bytes));
         }
+        let command_limit = admission
+            .command_limit()
+            .at_level(self.shared.host.feature_level());
+        self.field("max_command_bytes", command_limit.bytes());
         self.field("used_memory_lua", self.shared.scripts.heap_bytes());
         if let Some(count) = self.cached_scripts {
             self.field("number_of_cached_scripts", count);
@@ -310,18 +322,4 @@ pub(super) async fn sample_gauges(shared: Arc<Shared>) {
         *shared.stats.metrics.gauges.locked() = gauges;
         tokio::time::sleep(SAMPLE_INTERVAL).await;
     }
-}
-
-/// A field for each database that holds keys.
-fn keyspace(view: &View<'_>) -> Result<Vec<(String, String)>, Failure> {
-    let mut fields = Vec::new();
-    for view in view.databases_in_use()? {
-        let keys = view.records_len()?;
-        if keys > 0 {
-            let (expires, ttl) = (view.state().expiring, view.average_ttl_ms()?);
-            let text = format!("keys={keys},expires={expires},avg_ttl={ttl}");
-            fields.push((format!("db{}", view.db()), text));
-        }
-    }
-    Ok(fields)
 }

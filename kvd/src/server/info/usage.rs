@@ -1,5 +1,9 @@
 //! The process's use of memory and CPU.
 
+use std::fs::File;
+use std::io::Read as _;
+use std::sync::LazyLock;
+
 /// Memory and CPU use; zero where the operating system does not report it.
 #[derive(Default)]
 pub(super) struct Usage {
@@ -16,11 +20,11 @@ const TICKS_PER_SECOND: f64 = 100.0;
 impl Usage {
     /// From Linux's `/proc`; see proc(5).
     pub(super) fn now() -> Self {
-        let read = |file: &str| std::fs::read_to_string(file).unwrap_or_default();
+        static MACHINE: LazyLock<String> = LazyLock::new(|| read("/proc/meminfo"));
         Self::parse(
             &read("/proc/self/status"),
             &read("/proc/self/stat"),
-            &read("/proc/meminfo"),
+            &MACHINE,
         )
     }
 
@@ -49,6 +53,15 @@ impl Usage {
             system_seconds: seconds(12).unwrap_or_default(),
         }
     }
+}
+
+/// The start of a file in `/proc`, in one call. Such a file has no size, so `fs::read` needs about ten.
+fn read(path: &str) -> String {
+    let mut buffer = [0; 8 << 10];
+    let len = File::open(path)
+        .and_then(|mut file| file.read(&mut buffer))
+        .unwrap_or(0);
+    String::from_utf8_lossy(&buffer[..len]).into_owned()
 }
 
 /// A size in Redis's human-readable format: `1.50M`.

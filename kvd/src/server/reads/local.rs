@@ -1,5 +1,6 @@
 //! The server's own reads, for its reports.
 
+use kvd_core::allowance;
 use kvd_core::keyspace::View;
 
 use crate::env::{self, Env};
@@ -17,15 +18,18 @@ pub(crate) async fn count_keys(host: &dyn Host, env: &Env) -> Option<u64> {
     .await
 }
 
-/// Reads on a worker and without a barrier, so that INFO works without a leader.
+/// Reads without a barrier, so that INFO works without a leader. Only a read of the engine needs a worker.
 pub(crate) async fn read_locally<T: Send + 'static>(
     host: &dyn Host,
     env: &Env,
-    read: fn(&View<'_>) -> Option<T>,
+    read: impl Fn(&View<'_>) -> Option<T> + Send + 'static,
 ) -> Option<T> {
     if host.hang().is_some() {
         return None;
     }
     let reading = host.read(ReadLevel::Local, 0).await.ok()?;
+    if let Ok(result) = allowance::from_table(|| read(&reading.view().ok()?)) {
+        return result;
+    }
     env::blocking(&*env.workers, move || read(&reading.view().ok()?)).await?
 }

@@ -7,6 +7,7 @@ use kvd_core::command::{self, Flags, Spec};
 use kvd_core::keyspace::Db;
 use kvd_core::resp::Reply;
 
+use crate::config::SizeLimit;
 use crate::server::request::Request;
 
 /// Watched keys with the tokens that WATCH took.
@@ -47,12 +48,12 @@ impl Transaction {
     }
 
     /// Queues a request and returns the reply for it.
-    pub(crate) fn push(&mut self, request: Request, bytes_max: usize) -> Reply {
+    pub(crate) fn push(&mut self, request: Request, limit: SizeLimit) -> Reply {
         self.bytes += request.bytes();
-        if self.bytes > bytes_max {
+        if self.bytes > limit.bytes {
             self.fail();
             self.requests.clear();
-            return Reply::error("ERR transaction is too large (max-entry-bytes)");
+            return limit.transaction_error();
         }
         self.has_write |= request.spec.is_write();
         self.has_query |= request.spec.is_query();

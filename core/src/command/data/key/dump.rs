@@ -5,12 +5,13 @@ use crate::command::reply::range_reply::{RangeReply, Written, streamed_read};
 use crate::command::table::flag_sets::{COSTLY, GROWS};
 use crate::command::table::key_flags::KeyFlags;
 use crate::command::{Answer, Call, Failure, Flags, Group, Spec};
+use crate::command_limit::CommandLimit;
 use crate::keyspace::collection::Edit;
 use crate::keyspace::{Expire, Txn, View};
 use crate::level::{DATA_TYPES_LEVEL, DOCUMENTS_LEVEL};
 use crate::rdb::{self, Bounds, Encoding, Input};
 use crate::resp::{Reply, refusal};
-use crate::result_limit::{RESULT_BYTES_MAX, RESULT_ELEMENTS_MAX, ResultSize};
+use crate::result_limit::ResultSize;
 
 pub(crate) const ROWS: &[Spec] = &[
     streamed_read!("dump", 2, dump)
@@ -135,9 +136,9 @@ impl Value {
             total_bytes_max: if is_string {
                 u64::MAX
             } else {
-                RESULT_BYTES_MAX
+                CommandLimit::current().bytes()
             },
-            buffered_items_max: RESULT_ELEMENTS_MAX,
+            buffered_items_max: CommandLimit::current().elements(),
         };
         let mut input = Input::new(&mut rest, bounds);
         input.level = txn.level();

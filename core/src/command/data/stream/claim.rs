@@ -8,11 +8,11 @@ use crate::command::table::columns::Family;
 use crate::command::table::flag_sets::FAST;
 use crate::command::table::key_flags::KeyFlags;
 use crate::command::{Call, Failure, Spec};
+use crate::command_limit::CommandLimit;
 use crate::keyspace::Txn;
 use crate::keyspace::collection::damaged;
 use crate::keyspace::types::stream::{Id, Pending, increment};
 use crate::resp::Reply;
-use crate::result_limit::RESULT_ELEMENTS_MAX;
 
 pub(crate) const ROWS: &[Spec] = &Family::Stream.rows([
     Spec::write("xclaim", -6, xclaim)
@@ -213,7 +213,10 @@ fn xautoclaim(call: &Call<'_>, txn: &mut Txn<'_>) -> Answer {
         .pending_range(group, None, start.., false)?
         .next()
         .transpose()?;
-    for _ in 0..RESULT_ELEMENTS_MAX.min(count * VISITS_PER_RESULT) {
+    for _ in 0..CommandLimit::current()
+        .elements()
+        .min(count * VISITS_PER_RESULT)
+    {
         let Some(pending) = next.take_if(|_| count > 0) else {
             break;
         };

@@ -143,11 +143,12 @@ fn run(
     if !spec.accepts(call.args.len()) {
         return Ok(Err(args::wrong_arity(spec)));
     }
-    let written = contained(spec, || {
+    let write = || {
         RangeReply::write(call, Output::Encoded(encoder), |reply| {
             function(call, view, reply)
         })
-    });
+    };
+    let written = view.command_limit().enforce(|| contained(spec, write));
     match written {
         Ok(()) => Ok(Ok(())),
         Err(Failure::Answer(reply)) => Ok(Err(reply)),

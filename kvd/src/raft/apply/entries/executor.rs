@@ -29,7 +29,7 @@ use crate::raft::apply::costs::BatchCosts;
 use crate::raft::apply::position::Position;
 use crate::raft::apply::scripts::precomputed::{Computed, Precomputed};
 use crate::raft::apply::scripts::prepared::ScriptGuard;
-use crate::raft::entry::{self, Group, Stamp};
+use crate::raft::entry::{self, EntryHeader, Group};
 use crate::raft::types::{Applied, Entry, StoredMembership, proposal_bytes};
 use crate::routing::Routing;
 
@@ -498,14 +498,15 @@ impl ApplyCursor {
         self.position.time_ms
     }
 
-    /// Takes time, level and limits from the stamp, and removes expired keys. Returns their number.
+    /// Takes time, level and limits from the header, and removes expired keys. Returns their number.
     pub(crate) fn begin_entry(
         &mut self,
         txn: &mut Txn<'_>,
         index: u64,
-        stamp: Stamp,
+        header: EntryHeader,
         expiry_limit: usize,
     ) -> Result<usize, Stop> {
+        let stamp = header.stamp;
         let position = &mut self.position;
         // A deposed leader's clock may have been ahead; only a reset makes time fall.
         position.time_ms = position.time_ms.max(stamp.time_ms);
@@ -521,6 +522,7 @@ impl ApplyCursor {
         }
         txn.begin_entry(index, position.time_ms, stamp.seed);
         txn.set_limits(stamp.limits);
+        txn.set_command_limit(header.command_limit);
         txn.set_level(position.level);
         let expiry = search::remove_due(txn, &self.expiry_floor, expiry_limit).map_err(stop)?;
         txn.record_removals().map_err(stop)?;
@@ -582,8 +584,8 @@ fn apply(
             return Ok(outcome);
         }
     };
-    let (stamp, mut groups) =
-        entry::decode(proposal.bytes.clone()).map_err(|error| Stop::Entry {
+    let (header, mut groups) =
+        entry::decode_with_header(proposal.bytes.clone()).map_err(|error| Stop::Entry {
             index,
             reason: error.to_string(),
         })?;
@@ -600,7 +602,7 @@ fn apply(
         || expiry_limit(groups.iter().map(Group::len).sum()),
         |guard| guard.expiry_limit,
     );
-    outcome.expired = cursor.begin_entry(txn, index, stamp, limit)?;
+    outcome.expired = cursor.begin_entry(txn, index, header, limit)?;
     if guard.is_none_or(|guard| guard.defers) {
         txn.limit_work();
     }
@@ -610,7 +612,7 @@ fn apply(
         let batch = run(
             group,
             txn,
-            group_seed(stamp.seed, ordinal),
+            group_seed(header.stamp.seed, ordinal),
             &mut outcome.asked,
         );
         let batch = batch.map_err(|error| error.at(index))?;

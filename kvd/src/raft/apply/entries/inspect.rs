@@ -11,31 +11,31 @@ use openraft::EntryPayload;
 use super::batch::{GroupError, META_SHARD, resets_time, run_command, run_group};
 use super::executor::{Executor, Stop};
 use crate::raft::apply::scripts::prepared::{SCRIPT_EFFECTS, ScriptGuard, Write, apply_effects};
-use crate::raft::entry::{self, Group, Rule, Stamp};
+use crate::raft::entry::{self, EntryHeader, Group, Rule};
 use crate::raft::{Entry, Proposal};
 use crate::scripting::ScriptEffect;
 
 /// In place of a write's ordinal: the command as a whole.
 const WHOLE: usize = usize::MAX;
 
-fn decode(entry: &Entry) -> Option<(Stamp, Vec<Group>, Option<ScriptGuard>)> {
+fn decode(entry: &Entry) -> Option<(EntryHeader, Vec<Group>, Option<ScriptGuard>)> {
     let EntryPayload::Normal(proposal) = &entry.payload else {
         return None;
     };
-    let (stamp, mut groups) = entry::decode(proposal.bytes.clone()).ok()?;
+    let (header, mut groups) = entry::decode_with_header(proposal.bytes.clone()).ok()?;
     let guard = ScriptGuard::take(&mut groups);
-    Some((stamp, groups, guard))
+    Some((header, groups, guard))
 }
 
 /// Replicated time after an entry, as applying it would give.
 pub(crate) fn time_after(entry: &Entry, before_ms: u64) -> u64 {
-    let Some((stamp, groups, guard)) = decode(entry) else {
+    let Some((header, groups, guard)) = decode(entry) else {
         return before_ms;
     };
     let runs = guard.is_none_or(|guard| guard.index == entry.log_id.index);
     match runs && groups.iter().any(resets_time) {
-        true => stamp.time_ms,
-        false => stamp.time_ms.max(before_ms),
+        true => header.stamp.time_ms,
+        false => header.stamp.time_ms.max(before_ms),
     }
 }
 
@@ -57,7 +57,7 @@ pub(crate) fn has_shard_step(entry: &Entry) -> bool {
 
 /// An entry with only its first `count` batches; `None` unless it has more.
 pub(crate) fn first_batches(entry: &Entry, count: usize) -> Option<Entry> {
-    let (stamp, mut groups, guard) = decode(entry).filter(|(_, all, _)| all.len() > count)?;
+    let (header, mut groups, guard) = decode(entry).filter(|(_, all, _)| all.len() > count)?;
     // It must remove the same expired keys as the whole entry, and defer the same commands.
     let guard = guard.unwrap_or(ScriptGuard {
         index: entry.log_id.index,
@@ -68,7 +68,7 @@ pub(crate) fn first_batches(entry: &Entry, count: usize) -> Option<Entry> {
     groups.push(guard.to_group());
     Some(Entry {
         log_id: entry.log_id,
-        payload: EntryPayload::Normal(Proposal::new(entry::encode(stamp, &groups))),
+        payload: EntryPayload::Normal(Proposal::new(entry::encode_with_header(header, &groups))),
     })
 }
 

@@ -31,7 +31,7 @@ use crate::raft::apply::entries::executor::{
 };
 use crate::raft::apply::entries::outcome::{BatchOutcome, left_out};
 use crate::raft::apply::position::Position;
-use crate::raft::entry::{Group, GroupBuilder, Rule, Stamp};
+use crate::raft::entry::{EntryHeader, Group, GroupBuilder, Rule};
 use crate::raft::steps::{StepMark, StepMarks};
 use crate::scripting::{Allowance, Effects, ScriptContext, Scripts};
 
@@ -54,7 +54,7 @@ const ERROR_BYTES: usize = 256 << 10;
 pub(crate) struct Rehearsal<'a> {
     pub(crate) scripts: &'a Scripts,
     pub(crate) context: ScriptContext<'a>,
-    pub(crate) stamp: Stamp,
+    pub(crate) header: EntryHeader,
     /// The limit for a whole batch, and for the entry.
     pub(crate) allowance: Allowance<'a>,
     /// No further batch joins an entry of this size.
@@ -220,7 +220,7 @@ impl Rehearsal<'_> {
             defers: false,
         };
         let (mut outcome, entry_began) = (Outcome::new(), Instant::now());
-        outcome.expired = cursor.begin_entry(&mut txn, index, self.stamp, guard.expiry_limit)?;
+        outcome.expired = cursor.begin_entry(&mut txn, index, self.header, guard.expiry_limit)?;
         prefetch(groups, true, &mut txn);
 
         let mut prepared = PreparedEntry {
@@ -236,7 +236,10 @@ impl Rehearsal<'_> {
             if !self.control.start_batch() {
                 break;
             }
-            let (seed, first_event) = (group_seed(self.stamp.seed, ordinal), txn.event_count());
+            let (seed, first_event) = (
+                group_seed(self.header.stamp.seed, ordinal),
+                txn.event_count(),
+            );
             // Each batch begins with room, so none is deferred whole. Deferred commands are not logged.
             txn.limit_work();
             let room = txn.room();

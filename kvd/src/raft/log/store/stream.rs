@@ -9,9 +9,10 @@ use std::io;
 use bytes::Bytes;
 use futures_util::{Stream, TryStreamExt as _, stream};
 
-use super::{LogStore, READ_BYTES_MAX};
+use super::LogStore;
+use super::large_reads::LogPart;
 use crate::raft::codec::Payload;
-use crate::raft::types::Entry;
+use crate::raft::types::{Entry, Proposal};
 
 impl LogStore {
     /// A handle whose streams omit the proposals. [`Self::with_proposal`] completes their entries.
@@ -23,12 +24,12 @@ impl LogStore {
     }
 
     /// The whole entry, if its proposal was omitted. No logged proposal is empty.
-    pub(crate) fn with_proposal(&self, entry: Entry) -> io::Result<Entry> {
+    pub(crate) async fn with_proposal(&self, entry: Entry) -> io::Result<Entry> {
         if !matches!(&entry.payload, Payload::Normal(proposal) if proposal.bytes.is_empty()) {
             return Ok(entry);
         }
         let index = entry.log_id.index;
-        let stored = self.read(index, index + 1, usize::MAX)?.pop();
+        let stored = self.read_part(index, index + 1).await?.pop();
         stored
             .filter(|stored| stored.log_id == entry.log_id)
             .ok_or_else(|| io::Error::other(format!("committed entry {index} is not in the log")))
@@ -44,18 +45,32 @@ impl LogStore {
                 // Raft's thread has heartbeats to answer meanwhile.
                 tokio::task::yield_now().await;
             }
-            let mut entries = log.read(next, to, READ_BYTES_MAX)?;
+            let entries = if log.omits_proposals {
+                without_proposals(log.next_part(next, to)?)
+            } else {
+                log.read_part(next, to).await?
+            };
             let Some(last) = entries.last() else {
                 return Ok(None);
             };
             let next = last.log_id.index + 1;
-            if log.omits_proposals {
-                entries.iter_mut().for_each(omit_proposal);
-            }
             let part = stream::iter(entries.into_iter().map(Ok));
             Ok(Some((part, (log, next))))
         });
         parts.try_flatten()
+    }
+}
+
+fn without_proposals(part: LogPart) -> Vec<Entry> {
+    match part {
+        LogPart::Small(mut entries) => {
+            entries.iter_mut().for_each(omit_proposal);
+            entries
+        }
+        LogPart::Large(large) => vec![Entry {
+            log_id: large.id,
+            payload: Payload::Normal(Proposal::new(Bytes::new())),
+        }],
     }
 }
 

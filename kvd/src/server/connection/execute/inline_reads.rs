@@ -169,23 +169,14 @@ fn execute_inline(
     room: usize,
 ) -> Result<Inline, storage::Error> {
     let spec = request.spec;
-    if spec.is(Role::Get) {
-        let mut outcome = Inline::Deferred;
-        let found = command::run_get(spec, &request.args[1], view, &mut |value| {
-            if value.len() <= room {
-                out.put_value(value);
-                outcome = Inline::Written;
-            }
-        })?;
-        return Ok(match found {
-            Ok(true) => outcome,
-            Ok(false) => Inline::Built(Reply::Null),
-            Err(reply) => Inline::Built(reply),
-        });
-    }
     let mut call = Call {
         args: &request.args.slices(),
-        seed: shared.env.random.next(),
+        // The most frequent read is spared the generator's lock.
+        seed: if spec.is(Role::Get) {
+            0
+        } else {
+            shared.env.random.next()
+        },
         room: REPLY_BYTES_MAX,
     };
     if spec.is_streamed() {

@@ -3,6 +3,7 @@
 
 use std::time::Duration;
 
+use bytes::Bytes;
 use kvd_core::command::data::search::session::CursorRequest;
 use kvd_core::command::session::effect::{Backup, ReplyMode};
 use kvd_core::command::{Action, Effect};
@@ -15,6 +16,7 @@ use crate::server::connection::batch::BatchStep;
 use crate::server::connection::output::ReplyWriter;
 use crate::server::connection::socket::{Disconnected, HALF_CLOSE_GRACE};
 use crate::server::handlers::{handle, handshake, parse_action, publish};
+use crate::server::host::internal;
 use crate::server::request::Request;
 use crate::server::session::Session;
 use crate::server::shared::Shared;
@@ -56,13 +58,30 @@ pub(super) async fn perform_step(
         unreachable!("the caller passes a local step of the batch");
     };
     let started = Instant::now();
-    let reply = perform(shared, session, output, *action).await;
+    let reply = match *action {
+        Action::ConstantReply => {
+            output.put_encoded(&constant_reply(shared, session, &request));
+            None
+        }
+        action => perform(shared, session, output, action).await,
+    };
     let has_failed = reply.as_ref().is_some_and(Reply::is_error);
     session.refresh_settings(&shared.settings);
     shared
         .stats
         .count_one(session, &request, has_failed, started.elapsed());
     reply
+}
+
+fn constant_reply(shared: &Shared, session: &Session, request: &Request) -> Bytes {
+    let build = || match parse_action(session, request) {
+        Action::Effect(Effect::Reply(reply)) => reply,
+        _ => internal(),
+    };
+    shared
+        .operations
+        .constant_replies
+        .encoded(request.spec, session.protocol(), build)
 }
 
 /// Performs a session command of a transaction, and returns its replies.

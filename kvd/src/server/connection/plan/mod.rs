@@ -15,6 +15,7 @@ use kvd_core::resp::Reply;
 
 use super::batch::{Batch, BatchStep};
 use super::slots::Placer;
+use crate::config::SizeLimit;
 use crate::server::handlers::{parse_action, prepare};
 use crate::server::request::{Args, Request};
 use crate::server::session::{Session, Transaction};
@@ -67,7 +68,7 @@ impl Planner {
     }
 
     /// Replies with an error, and makes an open transaction fail at EXEC.
-    fn reject(&mut self, session: &mut Session, reply: Reply) {
+    pub(super) fn reject(&mut self, session: &mut Session, reply: Reply) {
         if let Some(transaction) = session.transaction_mut() {
             transaction.fail();
         }
@@ -79,9 +80,12 @@ impl Planner {
     #[inline]
     pub(super) fn add(&mut self, session: &mut Session, mut request: Request) {
         let spec = request.spec;
-        let bytes_max = self.shared.host.limits().group_bytes_max;
-        if request.bytes() > bytes_max {
-            let text = format!("ERR request is longer than {bytes_max} bytes (max-entry-bytes)");
+        let limit = self.batch_limit(session, &request);
+        if request.bytes() > limit.bytes {
+            let text = format!(
+                "ERR request is longer than {} bytes ({})",
+                limit.bytes, limit.setting
+            );
             return self.reject(session, Reply::error(text));
         }
         if session.transaction().is_some()
@@ -91,7 +95,7 @@ impl Planner {
         }
         let step = match session.transaction_mut() {
             Some(transaction) if Transaction::queues(spec) => {
-                BatchStep::Reply(transaction.push(request, bytes_max))
+                BatchStep::Reply(transaction.push(request, limit))
             }
             _ if spec.is_write() || spec.is_read() => {
                 self.shared.stats.feed_monitors(session, &request);
@@ -113,10 +117,31 @@ impl Planner {
         self.batch.push(step);
     }
 
+    /// The limit on a request and on its transaction. Only a large one needs the cluster's.
+    #[inline]
+    fn batch_limit(&self, session: &Session, request: &Request) -> SizeLimit {
+        let Shared {
+            host, admission, ..
+        } = &*self.shared;
+        let limits = host.limits();
+        let (_, queued_bytes) = session.transaction().map_or((0, 0), Transaction::size);
+        if queued_bytes + request.bytes() <= limits.group_bytes_max {
+            return SizeLimit::of_entry(limits.group_bytes_max);
+        }
+        session.settings().batch_limit(
+            limits,
+            admission.command_limit().at_level(host.feature_level()),
+        )
+    }
+
     /// The step of a command about the connection, the node or the cluster.
     fn session_step(&self, session: &mut Session, request: Request) -> BatchStep {
         let stats = &self.shared.stats;
-        let action = parse_action(session, &request);
+        let action = if request.spec.has_constant_reply(request.args.len()) {
+            Action::ConstantReply
+        } else {
+            parse_action(session, &request)
+        };
         let reply = match action {
             Action::Effect(Effect::Reply(reply)) => reply,
             Action::Effect(Effect::Exec) => {

@@ -5,6 +5,7 @@ use kvd_core::storage::{Flow, Range, Read as _};
 use super::*;
 use crate::raft::apply::entries::executor::Executor;
 use crate::raft::entry;
+use crate::raft::entry::Stamp;
 use crate::raft::fixtures::{self, entry_of, executor, group};
 
 const COUNT: &str = "return redis.call('incr', 'n')";
@@ -31,8 +32,9 @@ fn rehearsing<T>(
             caller: None,
             lists_reads: false,
         },
-        stamp: stamp(),
+        header: stamp().into(),
         allowance: Allowance {
+            setting: "max-entry-bytes",
             bytes: 1 << 20,
             reserve: &|_| true,
             cancelled: Some(&control.cancelled),
