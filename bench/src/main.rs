@@ -43,9 +43,13 @@ use self::systems::Kind;
 #[derive(Debug, Parser)]
 struct Args {
     /// Rows and sets of rows: table, capacity, keys, larger, replicated, zones, commits,
-    /// operations, shards, more, sustained, tails, commands, scripts, sizes, queues, all
+    /// operations, shards, costs, cliffs, values, more, sustained, tails, commands, scripts, sizes,
+    /// queues, all
     #[arg(long, value_delimiter = ',', default_value = "table")]
     rows: Vec<String>,
+    /// In costs, cliffs and values, measure only the commands that begin with one of these
+    #[arg(long, value_delimiter = ',', value_name = "PREFIXES")]
+    forms: Vec<String>,
     /// Print the names of all rows and exit
     #[arg(long)]
     list: bool,
@@ -83,7 +87,7 @@ struct Args {
     #[arg(long)]
     quick: bool,
     /// Data directory, on the disk to measure [default: in the target folder, or in /dev/shm for
-    /// zones and commits]
+    /// zones, commits, costs and most cliffs]
     #[arg(long, value_name = "DIR")]
     dir: Option<PathBuf>,
     /// A folder with kvd and its plugins, instead of building them
@@ -169,6 +173,11 @@ fn benchmark(args: &Args) -> Result<bool> {
     let Some(mut rows) = rows::chosen(&args.rows) else {
         bail!("--rows {}: --list shows the names", args.rows.join(","));
     };
+    rows.retain(|row| match row.method {
+        Method::Costs(costs, _) => costs.is_selected(&args.forms),
+        _ => true,
+    });
+    ensure!(!rows.is_empty(), "--forms matches no form of these rows");
     let earlier = match &args.merge {
         Some(file) => read_json(file).with_context(|| file.display().to_string())?,
         None => Report::default(),
@@ -208,6 +217,8 @@ fn benchmark(args: &Args) -> Result<bool> {
         },
         slow_syncs: None,
         sizes: args.sizes(),
+        forms: args.forms.clone(),
+        is_quick: args.quick,
     };
     let mut report = prepare(args, &rows, &mut setup)?;
     let complete = measure(args, &rows, &setup, &mut report);

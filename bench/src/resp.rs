@@ -35,6 +35,11 @@ impl Client {
         })
     }
 
+    /// The socket, for a caller that parses replies itself.
+    pub(crate) fn into_stream(self) -> BufReader<TcpStream> {
+        self.stream
+    }
+
     /// Sends a command and returns the text of its reply, or of an array's last element; `None` for
     /// a null or an empty array.
     pub(crate) fn call(&mut self, args: &[&str]) -> Result<Option<String>> {

@@ -5,8 +5,8 @@ use std::time::{Duration, Instant};
 use anyhow::Result;
 
 use crate::methods::{
-    budget, cold, distant, documents, engine_share, heavy, import, large_reply, larger, latency,
-    many_keys, memory, overload, queue, rates, ready, restore, shards, size,
+    budget, cold, costs, distant, documents, engine_share, heavy, import, large_reply, larger,
+    latency, many_keys, memory, overload, queue, rates, ready, restore, shards, size,
 };
 use crate::report::Outcome;
 use crate::rows::{Many, Method, Row};
@@ -79,6 +79,7 @@ fn measure(row: &Row, pool: &mut Pool, setup: &Setup) -> Result<Outcome> {
         Method::Rebalance(members, figure) => shards::rebalance(row, members, figure, setup),
         Method::ShardsCpu => shards::cpu(row, setup),
         Method::Documents(figure) => documents::measure(row, figure, setup),
+        Method::Costs(kind, baseline) => costs::measure(row, kind, baseline, setup),
         Method::Import => import::measure(row, setup),
     }
 }

@@ -36,6 +36,10 @@ pub(crate) struct Setup {
     /// Present if a row has delays.
     pub slow_syncs: Option<SlowSyncs>,
     pub sizes: Sizes,
+    /// The prefixes that select forms of commands; empty for all.
+    pub forms: Vec<String>,
+    /// Whether this is a smoke test.
+    pub is_quick: bool,
 }
 
 /// How long and on how much data the rows run.

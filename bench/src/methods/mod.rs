@@ -2,6 +2,7 @@
 
 pub(crate) mod budget;
 pub(crate) mod cold;
+pub(crate) mod costs;
 pub(crate) mod distant;
 pub(crate) mod documents;
 pub(crate) mod engine_share;

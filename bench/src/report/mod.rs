@@ -1,5 +1,6 @@
 //! The results of a run, as saved to JSON.
 
+pub(crate) mod costs;
 pub(crate) mod curves;
 mod distant;
 pub(crate) mod ratios;
@@ -52,6 +53,9 @@ pub(crate) struct Outcome {
     /// Each system's figure, in the rows with distant members.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub columns: BTreeMap<String, f64>,
+    /// The CPU time of each form, in the rows that measure single commands.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub costs: Vec<costs::FormCost>,
     /// Further findings, as text.
     pub notes: Vec<String>,
     /// The time of the measurement, formatted as [`Report::date`].
@@ -76,6 +80,7 @@ impl Outcome {
             overall: None,
             sides,
             columns: BTreeMap::new(),
+            costs: Vec::new(),
             notes: Vec::new(),
             date: String::new(),
         }

@@ -1,6 +1,6 @@
 //! The report as text: tables in Markdown.
 
-use super::{Outcome, Report, distant};
+use super::{Outcome, Report, costs, distant};
 use crate::methods::distant::Distant;
 use crate::rows::{self, Goal, Method};
 
@@ -42,6 +42,7 @@ pub(crate) fn text(report: &Report) -> String {
         parts.push(format!("{DETAILS_HEADER}\n{details}"));
     }
     parts.extend(distant::tables(report));
+    parts.push(costs::table(report));
     parts.extend([each(notes), against_peer(report), summary(report)]);
     parts.retain(|part| !part.is_empty());
     parts.join("\n")
@@ -49,7 +50,7 @@ pub(crate) fn text(report: &Report) -> String {
 
 /// All lines about one row, without headers.
 pub(crate) fn row_text(outcome: &Outcome) -> String {
-    result(outcome) + &details(outcome) + &notes(outcome)
+    result(outcome) + &details(outcome) + &costs::lines(outcome) + &notes(outcome)
 }
 
 pub(super) fn line(outcome: &Outcome, cells: &[String]) -> String {
@@ -96,7 +97,7 @@ fn result(outcome: &Outcome) -> String {
     line(outcome, &cells)
 }
 
-fn verdict(met: bool) -> &'static str {
+pub(super) fn verdict(met: bool) -> &'static str {
     if met { "met" } else { "**missed**" }
 }
 

@@ -1,6 +1,7 @@
 //! The benchmark rows: workload, baseline and target.
 
 mod capacity;
+mod costs;
 mod data_types;
 mod distant;
 mod documents;
@@ -10,6 +11,7 @@ mod table;
 
 use serde::{Deserialize, Serialize};
 
+use crate::methods::costs::Costs;
 use crate::methods::distant::Distant;
 use crate::methods::heavy::Heavy;
 use crate::methods::shards::Figure;
@@ -26,6 +28,9 @@ pub(crate) const ZONES: &[Row] = distant::ZONES;
 /// The latencies that are counted in commits.
 pub(crate) const COMMITS: &[Row] = distant::COMMITS;
 
+/// The walk of the command table.
+pub(crate) const COSTS: &[Row] = costs::COSTS;
+
 /// The sets by name, in the order in which they run.
 pub(crate) const SETS: &[(&str, &[Row])] = &[
     ("table", TABLE),
@@ -39,6 +44,9 @@ pub(crate) const SETS: &[(&str, &[Row])] = &[
     ("operations", strings::OPERATIONS),
     ("shards", shards::ROWS),
     ("documents", documents::ROWS),
+    ("costs", COSTS),
+    ("cliffs", costs::CLIFFS),
+    ("values", costs::VALUES),
     ("more", strings::MORE),
     ("sustained", strings::SUSTAINED),
     ("tails", strings::TAILS),
@@ -119,6 +127,8 @@ pub(crate) enum Method {
     Rebalance(u8, Figure),
     /// CPU time per command with several shards against one.
     ShardsCpu,
+    /// The CPU time of single commands, over this baseline's.
+    Costs(Costs, Spec),
     /// A figure of search indexes.
     Documents(methods::documents::Figure),
 }
@@ -188,6 +198,7 @@ impl Row {
             }
             Method::Resident(baseline) => *baseline = Spec::KVD.of_baseline_build(),
             Method::Many(_, baseline) => *baseline = Spec::KVD_MANY.of_baseline_build(),
+            Method::Costs(_, baseline) => *baseline = Spec::KVD.empty().of_baseline_build(),
             _ => return self,
         }
         if !matches!(
@@ -284,7 +295,9 @@ impl Method {
             Method::Rates(rates) => Some(rates.theirs.0.kind),
             Method::Latency | Method::Tail(_) => Some(Spec::ETCD3.kind),
             Method::Memory => Some(Spec::PEER.kind),
-            Method::Resident(baseline) | Method::Many(_, baseline) => Some(baseline.kind),
+            Method::Resident(baseline) | Method::Many(_, baseline) | Method::Costs(_, baseline) => {
+                Some(baseline.kind)
+            }
             _ => None,
         }
     }

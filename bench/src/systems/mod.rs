@@ -270,6 +270,14 @@ impl System {
         }
     }
 
+    /// The index of the leader's last applied entry; 0 unless it is kvd.
+    pub(crate) fn applied_index(&self) -> Result<u64> {
+        match &self.server {
+            Server::Kvd { kvd, .. } => kvd.leader()?.info()?.number("raft_applied_index"),
+            _ => Ok(0),
+        }
+    }
+
     /// The index of the leader's last checkpoint; `None` unless it is kvd on a durable engine.
     pub(crate) fn durable_index(&self) -> Result<Option<u64>> {
         match &self.server {

@@ -41,7 +41,7 @@ impl Redis {
         let dir = parent.join(format!("redis-{port}"));
         fs::create_dir(&dir)?;
         command
-            .args(["--bind", "127.0.0.1", "--save", "", "--databases", "1"])
+            .args(["--bind", "127.0.0.1", "--save", "", "--databases", "2"])
             .args(["--port", &port.to_string()])
             .arg("--dir")
             .arg(&dir)
