@@ -87,6 +87,17 @@ mod tests {
     use crate::command::test_client::TestClient;
 
     #[test]
+    fn a_clean_up_is_refused_by_the_limit_of_its_entry() {
+        let mut client = TestClient::new();
+        client.fill("ZADD z", 3000, |n| format!("{n} {n:0450}"));
+        client.command_limit = CommandLimit::new(1 << 20);
+        let text = "ERR result is too large: the limit is 8192 elements and 1048576 bytes (max-command-bytes)";
+        assert_eq!(client.run("ZREMRANGEBYSCORE z 1 1400"), Reply::error(text));
+        client.command_limit = CommandLimit::new(2 << 20);
+        assert_eq!(client.run("ZREMRANGEBYSCORE z 1 1400"), Reply::Int(1400));
+    }
+
+    #[test]
     fn large_removals_count_against_the_entry() {
         let mut client = TestClient::new();
         client.fill("SADD set", 3000, |n| n.to_string());

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::{Call, REPLY_BYTES_MAX, lookup, run_write};
+use crate::command_limit::CommandLimit;
 use crate::keyspace::{Event, Limits, Txn, snapshot};
 use crate::level::DATA_TYPES_LEVEL;
 use crate::resp::Reply;
@@ -17,18 +18,19 @@ pub(crate) fn words(line: &str) -> Vec<&[u8]> {
 
 /// Each command gets its own entry and seed. Expired data is never removed.
 pub(crate) struct TestClient {
-    store: Store,
+    pub(crate) store: Store,
     index: u64,
     pub(crate) now_ms: u64,
     pub(crate) room: usize,
     pub(crate) level: u16,
     pub(crate) limits: Limits,
+    pub(crate) command_limit: CommandLimit,
     /// The size of the results that each entry has stored before its command.
     pub(crate) derived_bytes: u64,
     /// The size of the last command's changes.
     pub(crate) changed_bytes: usize,
     /// The size of the stored values that the last command looked up.
-    pub(super) read_bytes: usize,
+    pub(crate) read_bytes: usize,
     pub(crate) events: Vec<String>,
 }
 
@@ -41,6 +43,7 @@ impl TestClient {
             room: REPLY_BYTES_MAX,
             level: DATA_TYPES_LEVEL,
             limits: Limits::default(),
+            command_limit: CommandLimit::FIXED,
             derived_bytes: 0,
             changed_bytes: 0,
             read_bytes: 0,
@@ -85,6 +88,7 @@ impl TestClient {
         let base = Metered(&read, &meter);
         let mut txn = Txn::new(&base, self.index, self.now_ms, 0, self.limits).unwrap();
         txn.set_level(self.level);
+        txn.set_command_limit(self.command_limit);
         txn.count_derived(self.derived_bytes);
         txn.note_events();
         let result = work(&mut txn);
@@ -103,7 +107,7 @@ impl TestClient {
     }
 
     /// Goes on with a copy of the state, made through a snapshot that has been verified.
-    pub(super) fn reload_from_snapshot(&mut self) {
+    pub(crate) fn reload_from_snapshot(&mut self) {
         let (mut bytes, mark) = (Vec::new(), mark(self.index));
         snapshot::write(&self.store.read().unwrap(), &mark, &mut bytes).unwrap();
         snapshot::verify(&mut &bytes[..]).unwrap();

@@ -16,14 +16,16 @@ use crate::storage::{self, Fetched, Read as _};
 use crate::work::{self, Work};
 
 /// A longer value gets pages. A shorter one is read with its record, which saves a cold GET a wait.
-pub(super) const INLINE_VALUE_BYTES_MAX: usize = 4096;
+pub(super) const INLINE_VALUE_BYTES_MAX: usize = 8 << 10;
 
+/// Larger pages make a cold GET cheaper, and a cold GETRANGE dearer.
+///
 /// With its key and an engine's header, a page stays below a power of two. Every engine can store
 /// it, since it is no longer than its value.
-pub(super) const VALUE_PAGE_BYTES: usize = (64 << 10) - 128;
+pub(super) const VALUE_PAGE_BYTES: usize = (128 << 10) - 128;
 
 /// The pages that are fetched together from a slow engine.
-const WINDOW_PAGES: usize = 32;
+const WINDOW_PAGES: usize = 16;
 
 #[derive(Debug, Clone, Copy)]
 pub(super) struct PagedValue {

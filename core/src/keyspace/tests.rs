@@ -1,6 +1,9 @@
 //! Tests of the keyspace: against a model, scans under concurrent changes, and snapshot streams.
 
+mod bulk;
 mod expiry;
+mod expiry_floor;
+mod paged_values;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;

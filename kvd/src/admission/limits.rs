@@ -53,7 +53,7 @@ pub(crate) const SENDER_TIME: Duration = Duration::from_millis(10);
 /// If that pool is full, the sender keeps its grant for this long. It then has only its own limits,
 /// because stalled clients must not stop the others.
 pub(crate) const SENDER_TIME_MAX: Duration = Duration::from_millis(250);
-/// Enough for the largest value or transaction that the default settings allow.
+/// Enough for the largest value or transaction that a small budget allows.
 const SLOW_SENDER_POOL_MIN: usize = 66 * MIB;
 /// A close can lie behind this much input, in the buffers of both kernels.
 pub(crate) const CLOSE_SEARCH_BYTES: usize = 8 * MIB;
@@ -79,7 +79,8 @@ const READ_POOL_MIN: usize = 24 * MIB;
 pub(super) const READ_OVERDRAFTS: usize = 1;
 /// For short and long reads. Together they leave half of the runtime's 512 blocking threads.
 pub(super) const WORKERS: [usize; 2] = [128, 128];
-/// For short and long scans. The engine loads each string that a scan passes, which no pool can count.
+/// For short and long scans. A record of an earlier level may hold a large value. The engine loads it for
+/// each scan that passes, which no pool can count.
 pub(super) const SCANS: [usize; 2] = [4, 2];
 /// Read-only scripts that run at once. Each has its own memory limit.
 pub(crate) const INTERPRETERS: usize = 4;

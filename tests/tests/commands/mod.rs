@@ -3,6 +3,7 @@
 pub(crate) mod acl;
 pub(crate) mod blocking;
 pub(crate) mod clients;
+mod command_limit;
 mod commit_table;
 mod commits;
 pub(crate) mod connections;
@@ -14,6 +15,7 @@ mod heavy_reads;
 mod heavy_table;
 mod heavy_writes;
 pub(crate) mod large_replies;
+mod large_values;
 pub(crate) mod limits;
 pub(crate) mod node_commands;
 pub(crate) mod notifications;

@@ -108,3 +108,42 @@ fn a_refill_that_0_5_0_began_ends_with_every_document() {
         );
     }
 }
+
+#[test]
+fn large_values_of_0_5_0_change_form_under_load_and_keep_their_contents() {
+    let _shared = shared();
+    let fixture = Fixture::unpack("0.5.0", "deferred-types");
+    let mut node = fixture.node("node0", "redb");
+    node.start();
+    until("the level has risen", || {
+        node.info_number("raft_feature_level") >= 12
+    });
+    let engine_keys = |node: &Node| {
+        until("the engine has all changes", || {
+            node.info_number("backend_durable_behind") == 0
+        });
+        node.info_number("kvd_keys")
+    };
+    let contents =
+        |node: &Node| ["GET string", "JSON.GET json"].map(|line| node.client().run(line));
+    node.client().asks("EXISTS string json", "2");
+    let before = contents(&node);
+    let keys_before = engine_keys(&node);
+    std::thread::scope(|scope| {
+        scope.spawn(|| (0..50).for_each(|_| assert!(contents(&node) == before)));
+        let mut client = node.client();
+        for _ in 0..50 {
+            client.asks(
+                "EXPIRE string 9000; EXPIRE json 9000; PERSIST json",
+                "1; 1; 1",
+            );
+        }
+    });
+    node.kill();
+    node.start();
+    assert!(contents(&node) == before);
+    // Each has gained an owner row and a page.
+    assert!(engine_keys(&node) >= keys_before + 4);
+    assert_eq!(node.terminate(), Some(0));
+    done(&["data", "verify", &fixture.path("node0")]);
+}

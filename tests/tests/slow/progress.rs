@@ -7,7 +7,7 @@ use kvd::resp::Reply;
 use kvd_tests::http::{get, listening};
 use kvd_tests::proxy::Trouble;
 use kvd_tests::{
-    Node, alone, assert_equal_replicas, assert_error, join, leader, pause, shared,
+    Client, Node, alone, assert_equal_replicas, assert_error, join, leader, pause, shared,
     transfer_leadership, until,
 };
 
@@ -115,8 +115,14 @@ fn with_small_members(root: &Path, small: &[usize]) -> (Vec<Node>, Vec<u16>) {
     (nodes, ports)
 }
 
-/// A write whose apply reads the cold value, and changes nothing.
-const COLD_WRITE: [&str; 4] = ["SET", "cold", "1", "NX"];
+/// A write whose apply reads one page of the cold value, and changes nothing. No cache holds all pages.
+fn cold_write(client: &mut Client, number: usize) {
+    let bit = number % 24 * (128 << 10) * 8;
+    assert_eq!(
+        client.run(&format!("BITFIELD cold GET u1 {bit}")),
+        Reply::Array(vec![Reply::Int(0)])
+    );
+}
 
 fn slow_down_reads(node: &Node, ms: u64) {
     delay(node, "read", Duration::from_millis(ms), "groups/0/engine");
@@ -126,8 +132,8 @@ fn slow_down_reads(node: &Node, ms: u64) {
 fn leave_behind(nodes: &[Node]) {
     slow_down_reads(&nodes[1], 400);
     let mut client = nodes[0].client();
-    for _ in 0..600 {
-        assert_eq!(client.call(&COLD_WRITE), Reply::Null);
+    for number in 0..600 {
+        cold_write(&mut client, number);
     }
 }
 
@@ -192,9 +198,10 @@ fn writes_are_paced_for_a_majority_that_applies_slowly() {
     let applied = |n: usize| nodes[n].info_number("raft_applied_index");
     let mut client = nodes[0].client();
     let end = applied(1) + 300;
+    let mut numbers = 0..;
     while applied(1) < end {
-        for _ in 0..5 {
-            assert_eq!(client.call(&COLD_WRITE), Reply::Null);
+        for number in numbers.by_ref().take(5) {
+            cold_write(&mut client, number);
         }
     }
     let backlog = applied(0).saturating_sub(applied(1).max(applied(2)));

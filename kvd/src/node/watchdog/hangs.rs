@@ -190,11 +190,9 @@ fn engine_calls(core: &Core) -> Vec<(Wait, u64)> {
             Call::Replace | Call::Compact => (Wait::Rewrite, number),
         });
     let applied = core.machine.progress().current().index;
-    let room = core
-        .machine
-        .flusher()
-        .is_throttled()
-        .then_some((Wait::Room, applied));
+    let lacks_room =
+        core.machine.flusher().is_throttled() && !core.machine.awaits_large_checkpoint();
+    let room = lacks_room.then_some((Wait::Room, applied));
     let counts = |(wait, _): &(Wait, u64)| *wait == Wait::Rewrite || !is_rewriting || stops_others;
     calls.chain(room).filter(counts).collect()
 }

@@ -9,6 +9,7 @@ use tokio::time::Instant;
 use super::window::DelayWindow;
 use crate::node::core::{Core, Leadership};
 use crate::node::judge::report::{Delay, Delays, Upkeep};
+use crate::raft::large::extra_commit_time;
 
 /// A checkpoint of more bytes may slow the log's syncs on any member.
 const LARGE_CHECKPOINT_BYTES: usize = 8 << 20;
@@ -38,10 +39,16 @@ impl ProgressMeter {
         let length = |since: Option<Instant>| since.map_or(Duration::ZERO, |at| 2 * at.elapsed());
         let log = core.log.activity();
         // An idle log is rarely met during a sync.
-        let sync = length(log.flushing_since).max(log.usual_flush_time());
+        let sync = length(log.flushing_since)
+            .saturating_sub(extra_commit_time(log.flushing.unwrap_or(0) as usize))
+            .max(log.usual_flush_time());
         // A leader reads for an entry before it appends it.
         let read = Duration::from_millis(core.vitals.waits().engine_read_ms);
-        let apply = length(core.machine.applying_since()).max(read);
+        let applying_since = core
+            .machine
+            .applying_since()
+            .filter(|_| !core.machine.awaits_large_checkpoint());
+        let apply = length(applying_since).max(read);
         self.leaderless = if core.has_leader() {
             Duration::ZERO
         } else {

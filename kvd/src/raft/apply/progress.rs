@@ -16,6 +16,7 @@ use super::entries::digests::Digests;
 use super::entries::executor::Executor;
 use super::position::Position;
 use crate::env::Watched as _;
+use crate::raft::large::LargeChanges;
 use crate::routing::Routing;
 
 /// The state machine's progress.
@@ -55,8 +56,9 @@ pub(super) struct WorkerState {
     /// The newest durable position: the purge floor.
     pub(super) durable: Mutex<Option<Position>>,
     pub(super) progress: watch::Sender<ApplyProgress>,
-    /// An index, and the time before which no key expires in its state.
+    /// An index, and the floor that holds in its state.
     pub(super) expiry_floor: Mutex<(u64, ExpiryFloor)>,
+    pub(super) large_changes: Mutex<Option<LargeChanges>>,
     pub(super) digests: Digests,
     /// Snapshots installed since startup.
     pub(super) installations: AtomicU64,
@@ -145,6 +147,7 @@ impl WorkerState {
                 (position.log_id, position.time_ms, position.level);
         }
         *self.expiry_floor.locked() = (position.index(), executor.expiry_floor());
+        *self.large_changes.locked() = executor.large_changes;
         self.has_indexes
             .store(executor.has_indexes(), Ordering::Relaxed);
         let (before, now) = (self.progress.current(), Instant::now());

@@ -114,6 +114,7 @@ impl StateMachine {
             durable: Mutex::new(durable),
             progress,
             expiry_floor: Mutex::default(),
+            large_changes: Mutex::default(),
             digests: Digests::default(),
             installations: AtomicU64::new(0),
             expired: AtomicU64::new(0),
@@ -398,6 +399,15 @@ impl StateMachine {
         let waiting = committed.saturating_sub(self.progress().current().index);
         replay.estimate_ms += self.inner.pace.locked().time_of(waiting).as_millis() as u64;
         Some(replay)
+    }
+
+    /// Whether apply waits for the checkpoint of one large command, which is not overdue yet.
+    pub(crate) fn awaits_large_checkpoint(&self) -> bool {
+        let large_changes = *self.inner.shared.large_changes.locked();
+        self.flusher().is_throttled()
+            && large_changes.is_some_and(|changes| {
+                changes.explain_wait(self.durable().map_or(0, |position| position.index()))
+            })
     }
 
     /// When the batch that is being applied began, with its waits for the log and the engine.

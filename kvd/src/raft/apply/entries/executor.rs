@@ -30,6 +30,7 @@ use crate::raft::apply::position::Position;
 use crate::raft::apply::scripts::precomputed::{Computed, Precomputed};
 use crate::raft::apply::scripts::prepared::ScriptGuard;
 use crate::raft::entry::{self, EntryHeader, Group};
+use crate::raft::large::LargeChanges;
 use crate::raft::types::{Applied, Entry, StoredMembership, proposal_bytes};
 use crate::routing::Routing;
 
@@ -74,6 +75,8 @@ pub struct Executor {
     routing: Arc<Routing>,
     /// Bytes applied since the last `take_applied_bytes`.
     applied_bytes: usize,
+    /// The last that were applied.
+    pub(crate) large_changes: Option<LargeChanges>,
     precomputed: Arc<Precomputed>,
     pub(crate) running: Arc<RunningCommand>,
     pub(crate) costs: Arc<BatchCosts>,
@@ -152,6 +155,7 @@ impl Executor {
             access: Arc::default(),
             routing: Arc::default(),
             applied_bytes: 0,
+            large_changes: None,
             precomputed: Arc::default(),
             running: Arc::default(),
             costs: Arc::default(),
@@ -460,6 +464,8 @@ impl Executor {
         }
         let bytes = self.store.apply(changes.memtable, mark)?;
         self.applied_bytes = self.applied_bytes.saturating_add(bytes);
+        self.large_changes =
+            LargeChanges::of(cursor.position.index(), bytes).or(self.large_changes);
         (self.cursor, self.databases) = (cursor, Some(changes.databases));
         if has_new_slots {
             self.publish_shard()?;

@@ -459,6 +459,38 @@ async fn a_tail_longer_than_the_cache_is_truncated_and_rewritten() {
 }
 
 #[tokio::test]
+async fn large_entries_keep_their_places_and_are_not_copied_by_the_append() {
+    let sizes = [
+        9,
+        LARGE_ENTRY_BYTES,
+        5,
+        3 * LARGE_ENTRY_BYTES,
+        LARGE_ENTRY_BYTES - 1,
+        LARGE_ENTRY_BYTES,
+        7,
+    ];
+    let entries: Vec<Entry> = (0..)
+        .zip(sizes)
+        .map(|(index, len)| entry_of(1, index, vec![index as u8 + 1; len]))
+        .collect();
+    let address = |entry: &Entry| match &entry.payload {
+        Payload::Normal(proposal) => proposal.bytes.as_ptr(),
+        _ => panic!("not a proposal"),
+    };
+    let dir = tempfile::tempdir().unwrap();
+    let mut log = open(dir.path()).unwrap();
+    log.save_vote(&Vote::new_committed(1, 9)).await.unwrap();
+    log.blocking_append(entries[..4].to_vec()).await.unwrap();
+    let read = log.limited_get_log_entries(1, 4).await.unwrap();
+    assert_eq!(address(&read[0]), address(&entries[1]));
+    log.blocking_append(entries[4..].to_vec()).await.unwrap();
+    assert_eq!(log.try_get_log_entries(..).await.unwrap(), entries);
+    drop(log);
+    let mut log = open(dir.path()).unwrap();
+    assert_eq!(log.try_get_log_entries(..).await.unwrap(), entries);
+}
+
+#[tokio::test]
 async fn vote_and_commit_index_survive_a_purge_of_their_chunk() {
     let dir = tempfile::tempdir().unwrap();
     let mut log = open(dir.path()).unwrap();

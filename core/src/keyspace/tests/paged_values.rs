@@ -1,0 +1,189 @@
+//! Large values in pages, beside the same values in their records.
+
+use crate::command::data::random::Random;
+use crate::command::test_client::TestClient;
+use crate::keyspace::encoding::{GARBAGE, OWNER, PAGE};
+use crate::keyspace::paged_value::{INLINE_VALUE_BYTES_MAX, VALUE_PAGE_BYTES};
+use crate::keyspace::transfer::Exporter;
+use crate::keyspace::{SlotRange, Sweeper};
+use crate::level::{PAGED_VALUES_LEVEL, WORK_LEVEL};
+use crate::rdb::export;
+use crate::storage::fixtures::entries;
+
+const LENGTHS: [usize; 7] = [
+    3,
+    INLINE_VALUE_BYTES_MAX,
+    INLINE_VALUE_BYTES_MAX + 1,
+    VALUE_PAGE_BYTES - 1,
+    VALUE_PAGE_BYTES,
+    VALUE_PAGE_BYTES + 1,
+    2 * VALUE_PAGE_BYTES + 9,
+];
+
+/// No two of its pages are equal.
+fn text(len: usize) -> String {
+    "abcdefghijklmnopq".repeat(len / 17 + 1)[..len].to_owned()
+}
+
+fn has_pages(client: &mut TestClient, key: &str) -> bool {
+    client.transact(|txn| txn.view().has_pages(key.as_bytes()).unwrap())
+}
+
+fn digest(client: &mut TestClient) -> [u8; 20] {
+    client.transact(|txn| txn.view().digest().unwrap())
+}
+
+fn assert_no_page_is_left(client: &TestClient) {
+    let mut sweeper = Sweeper::default();
+    while sweeper.step(&client.store).unwrap() {}
+    for (key, _) in entries(&**client.store.engine()) {
+        assert!(![PAGE, OWNER, GARBAGE].contains(&key[0]), "{key:?}");
+    }
+}
+
+#[test]
+fn a_command_on_the_key_touches_no_byte_of_the_value() {
+    let mut client = TestClient::at_level(PAGED_VALUES_LEVEL);
+    let value = text(1 << 20);
+    for fill in [
+        format!("SET k {value}"),
+        format!("JSON.SET k $ \"{value}\""),
+    ] {
+        client.run(&fill);
+        for line in [
+            "EXISTS k",
+            "TYPE k",
+            "SETNX k v",
+            "EXPIRE k 50",
+            "TTL k",
+            "PERSIST k",
+            "SCAN 0",
+            "KEYS *",
+            "RENAME k l",
+            "DEL l",
+        ] {
+            let work = client.work_of(line) as usize;
+            assert!(
+                work + client.read_bytes + client.changed_bytes < 4000,
+                "{line}"
+            );
+        }
+    }
+    client.run(&format!("SET k {value}"));
+    assert!(client.work_of("STRLEN k") < 100);
+    client.run("GETRANGE k 500000 500009");
+    assert!(client.read_bytes < VALUE_PAGE_BYTES + 1000);
+}
+
+#[test]
+fn random_commands_answer_as_at_level_11_and_leak_no_page() {
+    let commands = [
+        "SET K V",
+        "SET K V PX 20",
+        "SET K V KEEPTTL GET",
+        "MSET K V L V",
+        "JSON.SET K $ [\"V\"]",
+        "JSON.ARRAPPEND K $ 1",
+        "JSON.GET K",
+        "GET K",
+        "GETDEL K",
+        "GETRANGE K N -2",
+        "BITFIELD_RO K GET u16 #N",
+        "BITCOUNT K N -1",
+        "APPEND K x",
+        "SETRANGE K N y",
+        "BITOP NOT K L",
+        "COPY K L REPLACE",
+        "RENAME K L",
+        "MOVE K 1",
+        "SWAPDB 0 1",
+        "PEXPIRE K 15",
+        "PERSIST K",
+        "DUMP K",
+        "SADD K V",
+        "SUNIONSTORE K L",
+        "DEL K",
+    ];
+    let mut clients = [WORK_LEVEL; 2].map(TestClient::at_level);
+    let mut random = Random::new(1);
+    let mut pick = |len: usize| random.below(len as u64) as usize;
+    for step in 0..1200 {
+        if step == 60 {
+            clients[1].level = PAGED_VALUES_LEVEL;
+        }
+        let template = commands[pick(commands.len())];
+        let words = template.split(' ').map(|word| match word {
+            "K" | "L" => format!("k{}", pick(4)),
+            "N" | "#N" => word.replace('N', &LENGTHS[pick(LENGTHS.len())].to_string()),
+            "V" | "[\"V\"]" => word.replace('V', &text(LENGTHS[pick(LENGTHS.len())])),
+            _ => word.to_owned(),
+        });
+        let line = words.collect::<Vec<_>>().join(" ");
+        let [old, new] = clients.each_mut().map(|client| {
+            client.now_ms += 1;
+            let reply = client.run(&line);
+            (
+                reply,
+                client.events.clone(),
+                (step % 20 == 0).then(|| digest(client)),
+            )
+        });
+        assert!(old == new, "step {step}: {template}");
+    }
+    let [_, client] = &mut clients;
+    client.run("DEL k0 k1");
+    client.run("FLUSHALL");
+    assert_no_page_is_left(client);
+}
+
+#[test]
+fn an_old_record_changes_form_at_its_next_write_and_exports_alike() {
+    let mut client = TestClient::at_level(WORK_LEVEL);
+    client.fill("MSET", 20, |n| {
+        format!("k{n} {}", text(LENGTHS[n % LENGTHS.len()]))
+    });
+    let exported = |client: &mut TestClient| {
+        let mut file = Vec::new();
+        client.transact(|txn| {
+            export::write(&txn.view(), Default::default(), &[], &mut file).unwrap()
+        });
+        file
+    };
+    let before = exported(&mut client);
+    client.level = PAGED_VALUES_LEVEL;
+    client.run("GET k6");
+    client.reload_from_snapshot();
+    assert!(!has_pages(&mut client, "k6"));
+    client.run("EXPIRE k6 100");
+    assert!(has_pages(&mut client, "k6"));
+    client.run("PERSIST k6");
+    assert!(client.changed_bytes < 1000);
+    client.reload_from_snapshot();
+    assert!(exported(&mut client) == before);
+}
+
+#[test]
+fn a_move_keeps_both_forms_and_an_unfinished_one_leaks_no_page() {
+    let mut source = TestClient::at_level(WORK_LEVEL);
+    source.run(&format!("SET old {}", text(300_000)));
+    source.level = PAGED_VALUES_LEVEL;
+    source.run(&format!("SET new {} EX 100", text(300_000)));
+    let mut exporter = Exporter::new(SlotRange::ALL);
+    let mut chunks = Vec::new();
+    while !exporter.is_done() {
+        chunks.push(source.transact(|txn| exporter.chunk(&txn.view(), 100_000).unwrap()));
+    }
+    for count in 1..=chunks.len() {
+        let mut target = TestClient::at_level(PAGED_VALUES_LEVEL);
+        for chunk in &chunks[..count] {
+            assert!(target.transact(|txn| txn.load_chunk(SlotRange::ALL, chunk).unwrap()));
+            target.reload_from_snapshot();
+        }
+        if count == chunks.len() {
+            assert_eq!(digest(&mut target), digest(&mut source));
+            assert!(has_pages(&mut target, "new") && !has_pages(&mut target, "old"));
+        }
+        target.run("DEL old new");
+        assert_no_page_is_left(&target);
+    }
+}
