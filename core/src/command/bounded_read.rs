@@ -1,9 +1,27 @@
-//! Reads that apply executes only while their work is small. The outcome is replicated behaviour.
+//! Reads that execute only while their work is small. In apply, the outcome is replicated behaviour.
 
-use super::{Call, too_long};
-use crate::keyspace::Txn;
+use super::{Call, Spec, run_read, too_long};
+use crate::keyspace::{Txn, View};
 use crate::resp::Reply;
+use crate::storage;
 use crate::work::{self, LOGGED_READ_WORK};
+
+/// The work of a few hundred elements, which takes about as long as a change of thread.
+const BRIEF_READ_WORK: u64 = 8 << 10;
+
+/// Tries a costly read on a thread that must stay responsive. `None` if it fails or is not brief.
+pub fn try_brief_read(
+    spec: &Spec,
+    call: &Call<'_>,
+    view: &View<'_>,
+) -> storage::Result<Option<Reply>> {
+    let call = Call {
+        room: call.room.min(BRIEF_READ_WORK as usize),
+        ..*call
+    };
+    let ended = work::stopping_above(BRIEF_READ_WORK, || run_read(spec, &call, view));
+    Ok(ended.ok().transpose()?.filter(|reply| !reply.is_error()))
+}
 
 /// The work so far of one read, or of a transaction without writes.
 #[derive(Default)]
@@ -83,6 +101,26 @@ mod tests {
         assert_eq!(lines.map(|line| work_in_entry(&mut client, line)), expected);
         client.reload_from_snapshot();
         assert_eq!(lines.map(|line| work_in_entry(&mut client, line)), expected);
+    }
+
+    #[test]
+    fn a_costly_read_is_brief_only_on_little_data() {
+        let mut client = TestClient::at_level(STEPS_LEVEL);
+        client.fill("SADD few", 10, |n| n.to_string());
+        client.fill("SADD many", 2000, |n| n.to_string());
+        client.fill("PFADD dense", 5000, |n| n.to_string());
+        for (line, is_brief) in [
+            ("PFCOUNT dense", true),
+            ("SINTER few many", true),
+            ("SINTERCARD 1 many", false),
+            ("SRANDMEMBER few -9999", false),
+        ] {
+            let args = words(line);
+            let tried = client.transact(|txn| {
+                try_brief_read(lookup(&args).unwrap(), &Call::new(&args, 0), &txn.view())
+            });
+            assert_eq!(tried.unwrap(), is_brief.then(|| client.run(line)), "{line}");
+        }
     }
 
     #[test]

@@ -35,7 +35,7 @@ mod weight;
 
 pub use table::{TABLE, all, find};
 
-pub use self::bounded_read::BoundedRead;
+pub use self::bounded_read::{BoundedRead, try_brief_read};
 pub use self::data::key::database::selected;
 #[doc(hidden)]
 pub use self::replicated::ingest::fuzz_rdb;

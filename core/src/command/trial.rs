@@ -16,10 +16,11 @@ pub fn leads_to_pages(view: &View<'_>, key: &[u8]) -> Result<bool, Failure> {
 }
 
 pub fn can_try(spec: &Spec, args: &[&[u8]]) -> bool {
+    // A value that is only replaced needs none of its pages.
+    let needs_pages = |(_, flags)| flags != KeyFlags::OVERWRITE;
     (spec.is_read() || spec.is_write())
         && !spec.has(Flags::INTERPRETED)
-// A value that is only replaced needs none of its pages.
- && spec.keys_with_flags(args).any(|(_, flags)| flags != KeyFlags::OVERWRITE)
+        && spec.keys_with_flags(args).any(needs_pages)
         && args.iter().map(|arg| arg.len() + 1).sum::<usize>() <= REQUEST_BYTES_MAX
 }
 

@@ -188,7 +188,7 @@ impl<'a> View<'a> {
         View { level, ..self }
     }
 
-    /// The same view, for commands that execute under this limit.
+    /// Makes the commands on this view execute under `command_limit`.
     #[doc(hidden)]
     #[must_use]
     pub fn with_command_limit(self, command_limit: CommandLimit) -> Self {

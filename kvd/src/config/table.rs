@@ -130,7 +130,8 @@ settings! {
         /// the same on every member
         max_entry_bytes: usize = ENTRY_BYTES_DEFAULT, ENTRY_SIZE;
         /// Maximum size of the data that one command or script computes or changes; 0 means the
-        /// default. A request or transaction may have a quarter of it. Use the same on every member
+        /// default. A request or transaction may have a quarter of it, from 64 to 512 MiB. Use the same
+        /// on every member
         max_command_bytes: Option<usize> = None, OffAt("0", Size(1 << 20..=64 << 30)),
             Defaults("a quarter of the smallest member's memory budget, from 256 MiB to 2 GiB");
         /// Memory budget for cached values, unflushed changes and the engine's cache; 0 means the

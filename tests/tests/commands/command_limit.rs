@@ -3,7 +3,7 @@
 use kvd::resp::Reply;
 use kvd_tests::{
     Client, Node, alone, assert_equal_replicas, assert_error, cluster_with, follower, join, leader,
-    request, rounds, shared, transfer_leadership, until,
+    request, rounds, shared, transfer_leadership, until, words,
 };
 
 use crate::dialogue::Dialogue as _;
@@ -117,8 +117,8 @@ fn the_limit_of_the_leader_holds_on_all_members_and_refusals_name_it() {
     add_jobs(&mut client, 3000, 450);
     let clean_up = "ZREMRANGEBYSCORE due 1 1400";
     let named = "1048576 bytes (max-command-bytes)";
-    assert_error(client.run(clean_up), named);
-    assert_error(client.run("ZUNION 1 due"), named);
+    assert_error(client.call(&words(clean_up)), named);
+    assert_error(client.call(&words("ZUNION 1 due")), named);
     assert_error(client.call(&["EVAL", MOVE_JOBS, "0"]), named);
     assert_error(
         delete_many(&mut client, 9000),

@@ -55,7 +55,7 @@ fn crashes_a_snapshot_and_a_slot_move_leak_no_page() {
     target[0].start();
     let mut client = target[0].client();
     until("the target serves the slot", || {
-        client.run("EXISTS {b}0") == Reply::Int(1)
+        client.call(&["EXISTS", "{b}0"]) == Reply::Int(1)
     });
     for key in 0..KEYS {
         assert!(

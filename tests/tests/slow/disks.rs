@@ -6,7 +6,9 @@ use std::time::Duration;
 use kvd::exit;
 use kvd::resp::Reply;
 use kvd_tests::http::{get, listening};
-use kvd_tests::{Client, Node, assert_equal_replicas, join, leader, shared, text, until};
+use kvd_tests::{
+    Client, Node, alone, assert_equal_replicas, join, leader, pause, shared, text, until,
+};
 
 use super::delays::{HANG, delay, delayable, release};
 
@@ -259,6 +261,31 @@ fn a_hung_read_of_the_engine_stops_only_the_members_that_have_it() {
     for places in [LEADER, FOLLOWER, ALL] {
         engine_hangs("read", places, "hangs: a read of the engine");
     }
+}
+
+#[test]
+fn the_long_checkpoint_of_a_large_command_is_no_hang() {
+    let _alone = alone();
+    let temp = tempfile::tempdir().unwrap();
+    let (nodes, _) = members(temp.path(), &["--maxmemory", "64mb"]);
+    let head = &nodes[leader(&nodes)];
+    hang(head, "write", "groups/0/engine");
+    let script = "redis.call('set', 'k', string.rep('x', 1e6)) for i = 1, 150 do redis.call('copy', 'k', i) end";
+    let mut client = head.client();
+    client.send(&["EVAL", script, "0"]).unwrap();
+    assert_eq!(client.receive().unwrap(), Reply::Null);
+    client.send(&["SET", "next", "1"]).unwrap();
+    pause(
+        "a wait for room would count as a hang by then",
+        Duration::from_secs(9),
+    );
+    release(head);
+    assert_eq!(client.receive().unwrap(), Reply::Ok);
+    assert!(
+        !head.log().contains("handing leadership over"),
+        "{}",
+        head.log()
+    );
 }
 
 #[test]

@@ -52,7 +52,7 @@ impl View<'_> {
             looked_at += 1;
             last = Some(at);
             if live {
-                // A large string of an earlier level comes without its value too, so callers see no difference.
+                // A large string comes without its value in either form, so exports have one order.
                 let is_short_string = header.meta.kind == Kind::String
                     && header.layout.is_inline()
                     && payload.len() <= INLINE_VALUE_BYTES_MAX;

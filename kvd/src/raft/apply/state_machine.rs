@@ -223,7 +223,7 @@ impl StateMachine {
         deferral::estimated_work(group, self.has_indexes())
     }
 
-    /// An applied index, and the time before which no key expires in its state.
+    /// An applied index, and the floor that holds in its state.
     pub(crate) fn expiry_floor(&self) -> (u64, ExpiryFloor) {
         self.inner.shared.expiry_floor.locked().clone()
     }

@@ -426,7 +426,11 @@ impl RaftLogReader<TypeConfig> for LogStore {
             && last.log_id.index + 1 < to
         {
             let part = self.read_part(last.log_id.index + 1, to).await?;
-            if part.is_empty() {
+            // The log may have been purged while a large entry was loaded.
+            if part
+                .first()
+                .is_none_or(|first| first.log_id.index != last.log_id.index + 1)
+            {
                 break;
             }
             entries.extend(part);

@@ -151,7 +151,7 @@ impl Interpreter {
 
         self.lua
             .set_memory_limit(limit)
-            .expect("mlua allocates for a vendored Lua");
+            .expect("mlua allocates for the states that it creates");
     }
 
     /// Ends the work for one command, and returns the interpreter if it can serve another.

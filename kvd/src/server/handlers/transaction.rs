@@ -35,7 +35,11 @@ pub(super) async fn watch(
     if session.transaction().is_some() {
         return Reply::error("ERR WATCH inside MULTI is not allowed");
     }
-    let limits = host.limits();
+    let command_limit = views
+        .admission
+        .command_limit()
+        .at_level(host.feature_level());
+    let limit = session.settings().batch_limit(host.limits(), command_limit);
     let db = session.db();
     // An over-long key can never exist, and a key that is already watched keeps its first
     // version.
@@ -43,10 +47,10 @@ pub(super) async fn watch(
         key.len() <= KEY_BYTES_MAX && !session.watched().contains_key(&(db, key.clone()))
     });
     let bytes = watched_bytes(session.watched().keys().map(|(_, key)| key).chain(&keys));
-    if bytes > limits.group_bytes_max {
-        let max = limits.group_bytes_max;
+    if bytes > limit.bytes {
         return Reply::error(format!(
-            "ERR watched keys are longer than {max} bytes (max-entry-bytes)"
+            "ERR watched keys are longer than {} bytes ({})",
+            limit.bytes, limit.setting
         ));
     }
     let mut attempts = ReadAttempts::new(ReadLevel::Linearizable);

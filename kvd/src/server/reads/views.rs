@@ -49,7 +49,7 @@ impl ReadAttempts {
 pub(crate) struct Views {
     host: Arc<dyn Host>,
     routing: Arc<Routing>,
-    pub(super) admission: Arc<Admission>,
+    pub(in crate::server) admission: Arc<Admission>,
 }
 
 impl Views {

@@ -161,7 +161,7 @@ impl LoadFlags {
             }
             (count, 0) => (
                 count,
-                "raise --max-entry-bytes for long values, or use `restore` instead of `load`",
+                "raise --max-entry-bytes for long values or the setting that an error names, or use `restore` instead of `load`",
             ),
             (failed, unserved) => (
                 failed + unserved,

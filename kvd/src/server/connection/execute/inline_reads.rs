@@ -1,5 +1,5 @@
 //! Executes cheap reads on the I/O thread, and encodes their replies straight into the output.
-//! A read whose reply turns out long starts again on a worker, as does a miss on a slow engine.
+//! A read whose reply or work turns out long starts again on a worker, as does a miss on a slow engine.
 
 use kvd_core::command::{Call, Flags, REPLY_BYTES_MAX, Role};
 use kvd_core::keyspace::{Lookups, View};
@@ -7,6 +7,7 @@ use kvd_core::resp::{OutputBuffer, Protocol, Reply};
 use kvd_core::{allowance, command, resp, storage};
 use tokio::time::Instant;
 
+use super::segment::has_counted_work;
 use crate::admission::limits::OWN_REPLY_BYTES;
 use crate::node::Reading;
 use crate::server::connection::batch::{BatchStep, commands};
@@ -40,14 +41,24 @@ enum Inline {
     Deferred,
 }
 
+/// Whether the size of its reply bounds its work.
+#[inline]
+fn is_quick(request: &Request) -> bool {
+    request.spec.is_range_read()
+        || request.spec.is_cheap(request.args.len()) && !request.spec.has(Flags::LOCAL)
+}
+
+/// Whether a costly read can be stopped early.
+fn may_be_brief(request: &Request) -> bool {
+    /// A longer request may name many absent keys, which count no work.
+    const REQUEST_BYTES_MAX: usize = 512;
+    request.bytes() <= REQUEST_BYTES_MAX && has_counted_work(request)
+}
+
 /// Whether these reads may be tried on this thread.
 pub(super) fn are_possible(host: &dyn Host, session: &Session, steps: &[BatchStep]) -> bool {
-    let is_quick = |request: &Request| {
-        request.spec.is_range_read()
-            || request.spec.is_cheap(request.args.len()) && !request.spec.has(Flags::LOCAL)
-    };
     commands(steps).count() <= INLINE_READS_MAX
-        && commands(steps).all(is_quick)
+        && commands(steps).all(|request| is_quick(request) || may_be_brief(request))
         && !session.settings().notify_keyspace_events.has_misses()
         && host.reads_are_fast()
 }
@@ -128,6 +139,7 @@ fn answer_from(
         let lookups = view.lookups();
         let mut execute = || execute_inline(shared, protocol, out, request, &view, room);
         let executed = match reading.fetcher {
+            Some(_) if !is_quick(request) => Ok(Inline::Deferred),
             Some(_) => allowance::from_table(execute).unwrap_or(Ok(Inline::Deferred)),
             None => execute(),
         };
@@ -179,6 +191,13 @@ fn execute_inline(
         },
         room: REPLY_BYTES_MAX,
     };
+    if !is_quick(request) {
+        call.room = room;
+        let reply = command::try_brief_read(spec, &call, view)?;
+        return Ok(reply.map_or(Inline::Deferred, |reply| {
+            Inline::Built(request.shaped(reply, protocol))
+        }));
+    }
     if spec.is_streamed() {
         if spec.is_range_read() {
             call.room = command::INLINE_RANGE_BYTES_MAX;

@@ -140,7 +140,7 @@ impl<'a> ProposalRules<'a> {
 }
 
 /// Whether every member can execute a read alike, and stop it when its work grows.
-fn has_counted_work(read: &Request) -> bool {
+pub(super) fn has_counted_work(read: &Request) -> bool {
     let spec = read.spec;
     let names_keys = || spec.all_key_positions(&read.args.slices()).next().is_some();
     !spec.has(Flags::LOCAL)
