@@ -484,6 +484,8 @@ fn an_emptied_archive_counts_as_a_gap_and_gets_a_new_base() {
     until("the loss is reported and repaired", || {
         node.info_number("archive_gaps") == 1 && node.info_number("archive_last_base_time") > 0
     });
+    // The new base can be older than the last write.
+    archived(&node);
     restored(temp.path(), "redb", &[])
         .client()
         .asks("GET k", "2");
