@@ -32,7 +32,7 @@ fn the_checker_detects_stale_local_reads() {
             }
             pause("the length of the partition", Duration::from_secs(1));
             cluster.wires.heal();
-            shared.record.lock().unwrap().check().is_err()
+            shared.check_between_calls().is_err()
         });
     });
     let error = shared.record.lock().unwrap().check().unwrap_err();

@@ -1,7 +1,7 @@
 //! The client workload, which calls any node and records a history.
 
-use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Mutex, RwLock};
 use std::time::Duration;
 
 use kvd::outcome::{self, Fate};
@@ -45,6 +45,8 @@ pub(super) struct Shared<'a> {
     pub(super) authors: &'a [Mutex<Author>],
     pub(super) report: &'a Mutex<Report>,
     pub(super) stop: AtomicBool,
+    /// Each worker holds it for reading while it has a call in flight.
+    calling: RwLock<()>,
     values: AtomicU64,
     plant: Option<Plant>,
 }
@@ -59,6 +61,7 @@ impl<'a> Shared<'a> {
             authors: &[],
             report,
             stop: AtomicBool::new(false),
+            calling: RwLock::new(()),
             values: AtomicU64::new(0),
             plant: None,
         }
@@ -71,6 +74,13 @@ impl<'a> Shared<'a> {
 
     pub(super) fn stopped(&self) -> bool {
         self.stop.load(Ordering::Relaxed)
+    }
+
+    /// Checks the history while the workers run. It waits for their calls, because a read may have
+    /// seen a write that the record gets only with its reply.
+    pub(super) fn check_between_calls(&self) -> Result<(), String> {
+        let _no_calls = self.calling.write().unwrap();
+        self.record.lock().unwrap().check()
     }
 
     /// A unique value.
@@ -155,6 +165,7 @@ impl<'a> Worker<'a> {
     }
 
     fn one(&mut self, client: &mut Client) -> Result<(), Away> {
+        let _calling = self.shared.calling.read().unwrap();
         match self.below(20) {
             0 | 1 => self.pair(client, true),
             2 => self.pair(client, false),
