@@ -28,7 +28,7 @@ use crate::node::write::Proposer;
 use crate::outcome;
 use crate::raft::apply::entries::outcome::AppliedBatch;
 use crate::raft::entry::Group;
-use crate::raft::large::on_worker_if_large;
+use crate::raft::large::{extra_commit_time, on_worker_if_large};
 use crate::raft::{Member, NodeId};
 
 /// The most reports of gone clients that one request has in flight.
@@ -222,16 +222,16 @@ impl Proposer {
             at: Instant::now(),
             installed: self.core.machine.progress().current().installed,
         };
+        let bytes = groups.iter().map(Group::bytes).sum();
         // The leader enforces the deadlines, unless it runs an older version, and the transport
         // detects a dead one.
         let patience = if is_checked || jobs.iter().any(|job| job.has_scripts) {
-            self.forward_patience()
+            self.forward_patience() + 2 * extra_commit_time(bytes)
         } else {
             self.core.settings.write_timeout
         };
         let term = leader.term;
         let may_wait = permit.is_none() && self.core.feature_level() >= STEPS_LEVEL;
-        let bytes = groups.iter().map(Group::bytes).sum();
         let request = Arc::new(Request::Forward {
             term,
             groups,
