@@ -11,18 +11,21 @@
 use std::ops::{ControlFlow, Range};
 
 use super::source::Source;
-use super::{Failure, encoding};
+use super::{Failure, Kind, encoding};
 use crate::storage::{self, Fetched, Read as _};
 use crate::work::{self, Work};
 
 /// A longer value gets pages. A shorter one is read with its record, which saves a cold GET a wait.
 pub(super) const INLINE_VALUE_BYTES_MAX: usize = 8 << 10;
 
-/// Larger pages make a cold GET cheaper, and a cold GETRANGE dearer.
+/// Larger pages make a cold GET cheaper, and a cold GETRANGE dearer. The table would not cache them.
 ///
 /// With its key and an engine's header, a page stays below a power of two. Every engine can store
 /// it, since it is no longer than its value.
-pub(super) const VALUE_PAGE_BYTES: usize = (128 << 10) - 128;
+pub(super) const STRING_PAGE_BYTES: usize = (256 << 10) - 128;
+
+/// A document is always read whole, and a single page is parsed without a copy.
+pub(super) const DOCUMENT_PAGE_BYTES: usize = (4 << 20) - 128;
 
 /// The pages that are fetched together from a slow engine.
 const WINDOW_PAGES: usize = 16;
@@ -31,6 +34,7 @@ const WINDOW_PAGES: usize = 16;
 pub(super) struct PagedValue {
     pub(super) id: u64,
     pub(super) len: usize,
+    pub(super) kind: Kind,
 }
 
 impl PagedValue {
@@ -39,8 +43,16 @@ impl PagedValue {
         (self.len as u64).to_le_bytes()
     }
 
+    pub(super) fn page_bytes(self) -> usize {
+        if self.kind == Kind::Json {
+            DOCUMENT_PAGE_BYTES
+        } else {
+            STRING_PAGE_BYTES
+        }
+    }
+
     pub(super) fn page_count(self) -> usize {
-        self.len.div_ceil(VALUE_PAGE_BYTES)
+        self.len.div_ceil(self.page_bytes())
     }
 
     pub(super) fn page_key(self, number: usize) -> [u8; 15] {
@@ -57,7 +69,7 @@ impl PagedValue {
         if range.is_empty() {
             return Ok(());
         }
-        let pages = range.start / VALUE_PAGE_BYTES..range.end.div_ceil(VALUE_PAGE_BYTES);
+        let pages = range.start / self.page_bytes()..range.end.div_ceil(self.page_bytes());
         for first in pages.clone().step_by(WINDOW_PAGES) {
             let window = first..pages.end.min(first + WINDOW_PAGES);
             let _fetched = self.fetch(source, &window);
@@ -77,8 +89,8 @@ impl PagedValue {
         range: &Range<usize>,
         out: &mut dyn FnMut(&[u8]) -> ControlFlow<()>,
     ) -> Result<ControlFlow<()>, Failure> {
-        let offset = number * VALUE_PAGE_BYTES;
-        let page_len = VALUE_PAGE_BYTES.min(self.len - offset);
+        let offset = number * self.page_bytes();
+        let page_len = self.page_bytes().min(self.len - offset);
         let wanted = range.start.saturating_sub(offset)..page_len.min(range.end - offset);
         Work::Read.count(page_len);
         work::check_limit().map_err(storage::Error::from)?;

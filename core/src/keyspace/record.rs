@@ -209,6 +209,7 @@ impl Header {
         let id = self.layout.pages.filter(|_| !self.layout.structured)?;
         Some(PagedValue {
             id,
+            kind: self.meta.kind,
             len: self.meta.payload_len,
         })
     }

@@ -3,7 +3,9 @@
 use crate::command::data::random::Random;
 use crate::command::test_client::TestClient;
 use crate::keyspace::encoding::{GARBAGE, OWNER, PAGE};
-use crate::keyspace::paged_value::{INLINE_VALUE_BYTES_MAX, VALUE_PAGE_BYTES};
+use crate::keyspace::paged_value::{
+    DOCUMENT_PAGE_BYTES, INLINE_VALUE_BYTES_MAX, STRING_PAGE_BYTES,
+};
 use crate::keyspace::transfer::Exporter;
 use crate::keyspace::{SlotRange, Sweeper};
 use crate::level::{PAGED_VALUES_LEVEL, WORK_LEVEL};
@@ -14,10 +16,10 @@ const LENGTHS: [usize; 7] = [
     3,
     INLINE_VALUE_BYTES_MAX,
     INLINE_VALUE_BYTES_MAX + 1,
-    VALUE_PAGE_BYTES - 1,
-    VALUE_PAGE_BYTES,
-    VALUE_PAGE_BYTES + 1,
-    2 * VALUE_PAGE_BYTES + 9,
+    STRING_PAGE_BYTES - 1,
+    STRING_PAGE_BYTES,
+    STRING_PAGE_BYTES + 1,
+    2 * STRING_PAGE_BYTES + 9,
 ];
 
 /// No two of its pages are equal.
@@ -72,7 +74,7 @@ fn a_command_on_the_key_touches_no_byte_of_the_value() {
     client.run(&format!("SET k {value}"));
     assert!(client.work_of("STRLEN k") < 100);
     client.run("GETRANGE k 500000 500009");
-    assert!(client.read_bytes < VALUE_PAGE_BYTES + 1000);
+    assert!(client.read_bytes < STRING_PAGE_BYTES + 1000);
 }
 
 #[test]
@@ -186,4 +188,21 @@ fn a_move_keeps_both_forms_and_an_unfinished_one_leaks_no_page() {
         target.run("DEL old new");
         assert_no_page_is_left(&target);
     }
+}
+
+#[test]
+fn a_string_replaces_a_document_of_several_pages() {
+    let mut client = TestClient::at_level(PAGED_VALUES_LEVEL);
+    let document = format!("[\"{}\"]", text(DOCUMENT_PAGE_BYTES));
+    client.run(&format!("JSON.SET k $ {document}"));
+    client.reload_from_snapshot();
+    let pages = entries(&**client.store.engine())
+        .into_iter()
+        .filter(|(key, _)| key[0] == PAGE);
+    assert_eq!(pages.count(), 2);
+    let stored = client.run("JSON.GET k");
+    client.run(&format!("SET k {document}"));
+    assert!(client.run("GET k") == stored);
+    client.run("DEL k");
+    assert_no_page_is_left(&client);
 }

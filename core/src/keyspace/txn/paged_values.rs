@@ -4,7 +4,7 @@ use bytes::Bytes;
 
 use super::Txn;
 use super::records::Value;
-use crate::keyspace::paged_value::{INLINE_VALUE_BYTES_MAX, PagedValue, VALUE_PAGE_BYTES};
+use crate::keyspace::paged_value::{INLINE_VALUE_BYTES_MAX, PagedValue};
 use crate::level::PAGED_VALUES_LEVEL;
 use crate::work::Work;
 
@@ -17,17 +17,18 @@ impl Txn<'_> {
             && self.level >= PAGED_VALUES_LEVEL
     }
 
-    /// Writes `bytes` to new pages, or over those of the value that they replace.
+    /// Writes `value` to new pages, or over those of the value that it replaces.
     pub(super) fn write_value_pages(
         &mut self,
-        bytes: &[u8],
+        value: &Value<'_>,
         old: Option<PagedValue>,
     ) -> PagedValue {
         let new = PagedValue {
             id: old.map_or_else(|| self.new_collection_id(), |old| old.id),
-            len: bytes.len(),
+            len: value.payload.len(),
+            kind: value.kind,
         };
-        for (number, page) in bytes.chunks(VALUE_PAGE_BYTES).enumerate() {
+        for (number, page) in value.payload.chunks(new.page_bytes()).enumerate() {
             self.change(&new.page_key(number), Some(Bytes::copy_from_slice(page)));
         }
         if let Some(old) = old {

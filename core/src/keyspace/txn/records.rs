@@ -168,7 +168,7 @@ impl Txn<'_> {
         if !self.needs_pages(&value) {
             return self.put_record(place, key, old, value);
         }
-        let paged = self.write_value_pages(value.payload, old.and_then(|old| old.paged_value()));
+        let paged = self.write_value_pages(&value, old.and_then(|old| old.paged_value()));
         let layout = Layout {
             pages: Some(paged.id),
             ..value.layout
