@@ -70,6 +70,12 @@ pub const PAGED_VALUES_LEVEL: u16 = 12;
 /// Commands on many elements visit each page once, which counts less work and fills pages differently.
 pub(crate) const BULK_LEVEL: u16 = 12;
 
+/// A string that gets chunks keeps the number of its set bits.
+pub(crate) const BIT_COUNT_LEVEL: u16 = 12;
+
+/// A large SWAPDB is one entry in the history of removals, instead of one for each key.
+pub(crate) const SWAP_HISTORY_LEVEL: u16 = 12;
+
 /// An entry carries the limit on the memory of its commands.
 pub const COMMAND_LIMIT_LEVEL: u16 = 12;
 

@@ -15,6 +15,7 @@ pub mod failpoints;
 
 pub mod address;
 pub mod allowance;
+mod bits;
 pub mod command;
 pub mod command_limit;
 mod compat;

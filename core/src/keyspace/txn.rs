@@ -29,6 +29,7 @@ use super::view::View;
 use super::watch::History;
 use super::{Databases, Db, Failure, Limits, What, encoding, record, watch};
 use crate::command_limit::CommandLimit;
+use crate::level::SWAP_HISTORY_LEVEL;
 use crate::storage::{Memtable, Read, Undo};
 use crate::work::RunningCommand;
 
@@ -397,11 +398,17 @@ impl<'a> Txn<'a> {
 
     /// Exchanges the contents of two databases.
     pub(crate) fn swap_databases(&mut self, a: Db, b: Db) -> Result<(), Failure> {
-        if a != b {
+        if a == b {
+            return Ok(());
+        }
+        if self.level < SWAP_HISTORY_LEVEL {
             self.in_database(a, Self::note_all_removed)?;
             self.in_database(b, Self::note_all_removed)?;
-            self.databases.swap(a, b, self.version.index);
+        } else if self.removed.is_some() {
+            let places = watch::swapped_places(&self.view(), a, b)?;
+            self.removed.get_or_insert_default().extend(places);
         }
+        self.databases.swap(a, b, self.version.index);
         Ok(())
     }
 

@@ -8,6 +8,9 @@
 //! The token of an absent key is the number of removals so far. A slot's row holds that number as of
 //! its last removal, which spares most checks the search through the ring.
 //!
+//! From level 12 on, a swap of many keys is one entry of the ring. A check then follows the contents
+//! that have left the watched database, and looks for the key there too.
+//!
 //! ```text
 //! head   removals u64 | removals at the last flush u64 | generation u64 | places of the open block
 //! block  64 places, u64 each, XORed with the number of their database
@@ -19,7 +22,7 @@ use super::encoding::{HISTORY_KEY, Place};
 use super::view::ABSENT;
 use super::{Databases, Db, Failure, KEY_BYTES_MAX, SlotRange, Txn, View, encoding};
 use crate::level::OPERATIONS_LEVEL;
-use crate::storage::{Flow, Memtable, Op};
+use crate::storage::{Memtable, Op, continue_if};
 
 /// A watch on an absent key may abort spuriously after this many removals.
 const REMOVALS_KEPT: u64 = 1 << 16;
@@ -30,11 +33,18 @@ const BLOCK_PLACES: u64 = 64;
 /// A flush reads at most this many bytes of values to list the keys that it removes.
 const FLUSH_BYTES_MAX: usize = 16 << 20;
 
+/// A swap lists this many keys of each database, which is exact. The single entry of a larger swap
+/// cannot show whether a key of the other database was created after it.
+const SWAP_LISTED_KEYS_MAX: u64 = 8;
+
 /// Stands for all the keys of a flush that was too large to list.
 const EVERY_PLACE: Place = Place(u64::MAX);
 
 /// The top two bits of a ring entry that stands for slots which have arrived from another shard.
 const ARRIVAL: u64 = 0b10;
+
+/// The top two bits of a ring entry that stands for a swap of two databases.
+const SWAP: u64 = 0b01;
 
 /// Marks a token or a slot's row as a number of removals rather than a log index.
 const COUNTED: u64 = 1 << 61;
@@ -58,6 +68,17 @@ pub(super) fn arrival_of(range: SlotRange) -> Place {
 
 fn arrived(entry: u64) -> Option<SlotRange> {
     SlotRange::new((entry >> 16) as u16, entry as u16).filter(|_| entry >> 62 == ARRIVAL)
+}
+
+/// The ring entry for a swap of two databases.
+fn swap_of(a: Db, b: Db) -> Place {
+    Place(SWAP << 62 | u64::from(a.number()) << 8 | u64::from(b.number()))
+}
+
+fn swapped(entry: u64) -> Option<(Db, Db)> {
+    Db::new((entry >> 8) as u8)
+        .zip(Db::new(entry as u8))
+        .filter(|_| entry >> 62 == SWAP)
 }
 
 fn count_in(token: u64) -> Option<u64> {
@@ -138,9 +159,9 @@ impl View<'_> {
         watched: Vec<(K, u64)>,
         field_expiry: bool,
     ) -> Result<bool, Failure> {
-        let mut suspects: BTreeMap<Place, Vec<Suspect>> = BTreeMap::new();
+        let mut suspects: BTreeMap<Place, Vec<Suspect<'_>>> = BTreeMap::new();
         let ownership = self.ownership()?;
-        for (key, token) in watched {
+        for &(ref key, token) in &watched {
             let key = key.as_ref();
             if (ownership.as_ref()).is_some_and(|it| !it.owned.contains(encoding::slot(key))) {
                 return Ok(false);
@@ -158,10 +179,11 @@ impl View<'_> {
             }
             if count_in(now) > Some(since) || History::expect(self)?.last_flush(self)? > since {
                 let excused = was_stored && !is_stored;
-                suspects
-                    .entry(in_ring(self.db(), Place::of(key)))
-                    .or_default()
-                    .push(Suspect { since, excused });
+                suspects.entry(Place::of(key)).or_default().push(Suspect {
+                    key,
+                    since,
+                    excused,
+                });
             }
         }
         Ok(suspects.is_empty() || History::expect(self)?.clears(self, suspects)?)
@@ -181,7 +203,12 @@ impl View<'_> {
 
     /// Whether the absent `key` still has an expired record.
     fn is_stored(&self, key: &[u8]) -> Result<bool, Failure> {
-        if self.state().expiring == 0 || key.len() > KEY_BYTES_MAX {
+        Ok(self.state().expiring > 0 && self.has_record(key)?)
+    }
+
+    /// Whether `key` has a record, expired or not.
+    fn has_record(&self, key: &[u8]) -> Result<bool, Failure> {
+        if key.len() > KEY_BYTES_MAX {
             return Ok(false);
         }
         let record = encoding::record_key(self.state().epoch, key);
@@ -191,25 +218,76 @@ impl View<'_> {
 
 /// The places of the keys that a flush removes.
 pub(super) fn flushed_places(view: &View<'_>) -> Result<Vec<Place>, Failure> {
-    let (mut places, mut bytes) = (Vec::new(), 0);
+    Ok(all_places(view, REMOVALS_KEPT)?.unwrap_or_else(|| vec![EVERY_PLACE]))
+}
+
+/// What a swap adds to the history, from level 12 on.
+pub(super) fn swapped_places(view: &View<'_>, a: Db, b: Db) -> Result<Vec<(Db, Place)>, Failure> {
+    let mut removed = Vec::new();
+    for db in [a, b] {
+        let Some(places) = all_places(&view.select(db)?, SWAP_LISTED_KEYS_MAX)? else {
+            return Ok(vec![(Db::FIRST, swap_of(a, b))]);
+        };
+        removed.extend(places.into_iter().map(|place| (db, place)));
+    }
+    Ok(removed)
+}
+
+/// `None` if the database has too many keys or bytes to list.
+fn all_places(view: &View<'_>, keys_max: u64) -> Result<Option<Vec<Place>>, Failure> {
+    let mut places = Vec::new();
+    let mut bytes = 0;
+    let mut fits = true;
     view.records(Place::first_of(0), None, &mut |place, key, _, value, _| {
         places.push(place);
         bytes += key.len() + value.len();
-        if places.len() as u64 > REMOVALS_KEPT || bytes > FLUSH_BYTES_MAX {
-            places = vec![EVERY_PLACE];
-            return Flow::Stop;
-        }
-        Flow::Continue
+        fits = places.len() as u64 <= keys_max && bytes <= FLUSH_BYTES_MAX;
+        continue_if(fits)
     })?;
-    Ok(places)
+    Ok(fits.then_some(places))
 }
 
 /// A watched absent key in whose slot a key was removed.
-struct Suspect {
+struct Suspect<'k> {
+    key: &'k [u8],
     /// The number of removals when it was watched.
     since: u64,
-    /// It had expired by then, so its first removal does not count.
+    /// It had expired by then, so the first trace of its record does not count.
     excused: bool,
+}
+
+impl Suspect<'_> {
+    /// Counts a record of the key that was in the watched database up to the removal `number`.
+    /// Returns whether that is a change.
+    fn is_changed_by(&mut self, number: u64) -> bool {
+        number >= self.since && !std::mem::take(&mut self.excused)
+    }
+}
+
+/// The databases whose contents have been in the watched one.
+struct FollowedContents {
+    watched: Db,
+    /// The number of the swap that last took each out of it, or `u64::MAX` for its present contents.
+    left_at: BTreeMap<Db, u64>,
+}
+
+impl FollowedContents {
+    fn new(watched: Db) -> Self {
+        FollowedContents {
+            watched,
+            left_at: BTreeMap::from([(watched, u64::MAX)]),
+        }
+    }
+
+    fn swap(&mut self, a: Db, b: Db, number: u64) {
+        let moved = [(b, self.left_at.remove(&a)), (a, self.left_at.remove(&b))];
+        for (db, left_at) in moved {
+            if let Some(left_at) = left_at {
+                self.left_at.insert(db, left_at.min(number));
+            }
+        }
+        self.left_at.insert(self.watched, u64::MAX);
+    }
 }
 
 /// The head of the history of removals.
@@ -304,17 +382,21 @@ impl History {
     fn clears(
         &self,
         view: &View<'_>,
-        mut suspects: BTreeMap<Place, Vec<Suspect>>,
+        mut suspects: BTreeMap<Place, Vec<Suspect<'_>>>,
     ) -> Result<bool, Failure> {
         let watches = suspects.values().flatten().map(|suspect| suspect.since);
         let oldest = watches.fold(self.removals, u64::min);
         if self.removals - oldest > REMOVALS_KEPT {
             return Ok(false);
         }
+        let mut contents = FollowedContents::new(view.db());
         for block in oldest / BLOCK_PLACES..=self.removals / BLOCK_PLACES {
             for (number, place) in (block * BLOCK_PLACES..).zip(self.block(view, block)?) {
-                if Place(place) == in_ring(view.db(), EVERY_PLACE) && number >= oldest {
-                    return Ok(false);
+                if number < oldest {
+                    continue;
+                }
+                if let Some((a, b)) = swapped(place) {
+                    contents.swap(a, b, number);
                 }
                 if let Some(range) = arrived(place) {
                     let [from, to] = [range.first, range.last + 1].map(Place::first_of);
@@ -323,10 +405,24 @@ impl History {
                         return Ok(false);
                     }
                 }
-                for suspect in suspects.get_mut(&Place(place)).into_iter().flatten() {
-                    if number >= suspect.since && !std::mem::take(&mut suspect.excused) {
+                for (&db, &left_at) in &contents.left_at {
+                    // The XOR undoes itself.
+                    let place = in_ring(db, Place(place));
+                    let mut removed = suspects.get_mut(&place).into_iter().flatten();
+                    if place == EVERY_PLACE
+                        || removed.any(|suspect| suspect.is_changed_by(number.min(left_at)))
+                    {
                         return Ok(false);
                     }
+                }
+            }
+        }
+        contents.left_at.remove(&view.db());
+        for (db, left_at) in contents.left_at {
+            let other = view.select(db)?;
+            for suspect in suspects.values_mut().flatten() {
+                if other.has_record(suspect.key)? && suspect.is_changed_by(left_at) {
+                    return Ok(false);
                 }
             }
         }
@@ -367,106 +463,4 @@ fn damaged() -> Failure {
 }
 
 #[cfg(test)]
-mod tests {
-    use proptest::prelude::*;
-
-    use super::*;
-    use crate::keyspace::{Expire, Limits, Txn};
-    use crate::storage::MemoryEngine;
-
-    fn with_history(engine: &MemoryEngine) -> Txn<'_> {
-        let mut txn = Txn::new(engine, 1, 1, 0, Limits::default()).unwrap();
-        txn.create_removal_history();
-        txn.collect_removals();
-        txn
-    }
-
-    fn set_and_delete(txn: &mut Txn<'_>, key: &str, times: u64) {
-        for _ in 0..times {
-            txn.set_string(key.as_bytes(), b"", Expire::Clear).unwrap();
-            txn.delete(key.as_bytes()).unwrap();
-        }
-        txn.record_removals().unwrap();
-    }
-
-    proptest! {
-        #[test]
-        fn a_watch_fails_exactly_if_its_key_was_written_or_removed(
-            steps in prop::collection::vec((0..8_u8, 0..3_usize), 1..24),
-        ) {
-            const KEYS: [&[u8]; 3] = [b"{a}0", b"{a}1", b"b"];
-            let engine = MemoryEngine::new();
-            let mut txn = with_history(&engine);
-            // Key, token, whether the key existed, whether it has changed.
-            let mut watches: Vec<(&[u8], u64, bool, bool)> = Vec::new();
-            for (now, (step, key)) in (2..).zip(steps) {
-                let key = KEYS[key];
-                txn.begin_entry(now, now, 0);
-                match step {
-                    0 => txn.set_string(key, b"", Expire::Clear).unwrap(),
-                    1 | 2 => txn.set_string(key, b"", Expire::At(now + 1)).unwrap(),
-                    3 => _ = txn.delete(key).unwrap(),
-                    4 => txn.flush_all().unwrap(),
-                    5 => _ = txn.remove_due(0, 1).unwrap(),
-                    6 => set_and_delete(&mut txn, "{a}other", 40),
-                    _ => {
-                        let savepoint = txn.savepoint();
-                        txn.set_string(key, b"", Expire::Clear).unwrap();
-                        txn.flush_all().unwrap();
-                        txn.rollback(savepoint);
-                    }
-                }
-                txn.record_removals().unwrap();
-                let view = txn.view();
-                for (watched, token, existed, changed) in &mut watches {
-                    *changed |= step <= 2 && *watched == key || view.exists(watched).unwrap() != *existed;
-                    prop_assert_eq!(view.unchanged([(*watched, *token)]).unwrap(), !*changed);
-                }
-                watches.extend(KEYS.map(|key| (key, view.watch(key).unwrap(), view.exists(key).unwrap(), false)));
-            }
-        }
-    }
-
-    #[test]
-    fn a_watch_fails_spuriously_only_in_a_busy_slot_beyond_the_history() {
-        let engine = MemoryEngine::new();
-        let mut txn = with_history(&engine);
-        set_and_delete(&mut txn, "{a}lock", 70);
-        let watches = ["{a}lock", "{a}first", "quiet"]
-            .map(|key| (key, txn.view().watch(key.as_bytes()).unwrap()));
-        let hold = |txn: &Txn<'_>| watches.map(|watch| txn.view().unchanged([watch]).unwrap());
-        set_and_delete(&mut txn, "{a}first", 1);
-        set_and_delete(&mut txn, "{a}other", REMOVALS_KEPT - 1);
-        assert_eq!(hold(&txn), [true, false, true]);
-        set_and_delete(&mut txn, "{a}other", 1);
-        assert_eq!(hold(&txn), [false, false, true]);
-    }
-
-    #[test]
-    fn a_flush_too_large_to_list_fails_earlier_watches_only() {
-        let engine = MemoryEngine::new();
-        let mut txn = with_history(&engine);
-        let before = txn.view().watch(b"{a}k").unwrap();
-        txn.set_string(b"{a}k", &vec![0; FLUSH_BYTES_MAX], Expire::Clear)
-            .unwrap();
-        txn.flush_all().unwrap();
-        txn.record_removals().unwrap();
-        let after = txn.view().watch(b"{a}k").unwrap();
-        set_and_delete(&mut txn, "{a}other", 1);
-        let holds = |token| txn.view().unchanged([("{a}k", token)]).unwrap();
-        assert!(!holds(before) && holds(after));
-    }
-
-    #[test]
-    fn a_watch_from_level_1_still_sees_a_removal_at_level_2() {
-        let engine = MemoryEngine::new();
-        let mut txn = Txn::new(&engine, 1, 1, 0, Limits::default()).unwrap();
-        set_and_delete(&mut txn, "k", 1);
-        let watch = [("k", txn.view().watch(b"k").unwrap())];
-        txn.create_removal_history();
-        txn.collect_removals();
-        assert!(txn.view().unchanged(watch).unwrap());
-        set_and_delete(&mut txn, "k", 1);
-        assert!(!txn.view().unchanged(watch).unwrap());
-    }
-}
+mod tests;

@@ -4,9 +4,9 @@
 //! only from [`BULK_LEVEL`](crate::level::BULK_LEVEL) on.
 
 use super::page::{self, Cell, FIRST_CELL, PAGE_BYTES, damaged};
-use super::pager::Pager;
-use super::search::{Probe, Slot, Target};
-use super::update::Change;
+use super::pager::{Page, Pager};
+use super::search::{Branch, Probe, Slot, Target};
+use super::update::{Change, MERGE_BYTES};
 use super::{Collection, Tree};
 use crate::keyspace::Failure;
 use crate::work::Work;
@@ -63,31 +63,10 @@ impl Collection<'_> {
     pub(in crate::keyspace) fn remove_all(
         &mut self,
         tree: Tree,
-        keys: impl Iterator<Item = impl AsRef<[u8]>>,
+        keys: &[impl AsRef<[u8]>],
     ) -> Result<(), Failure> {
-        let mut keys = keys.peekable();
-        while let Some(first) = keys.next() {
-            self.update(
-                tree,
-                Target::Key(first.as_ref()),
-                &mut |pager, leaf, mut slot| {
-                    if !slot.found {
-                        return Err(damaged());
-                    }
-                    pager.remove_cells(leaf, slot, 1)?;
-                    let mut removed = 1;
-                    while let Some(key) = keys.peek()
-                        && pager.seek(leaf, &mut slot.start, key.as_ref())?
-                    {
-                        pager.remove_cells(leaf, slot, 1)?;
-                        removed += 1;
-                        keys.next();
-                    }
-                    Ok(Change::of(-removed))
-                },
-            )?;
-        }
-        Ok(())
+        self.changed |= !keys.is_empty();
+        self.edit_root(tree, |pager, root, _| pager.remove_below(root, keys))
     }
 }
 
@@ -110,7 +89,8 @@ impl Pager<'_> {
         let mut children = Vec::new();
         while !keys.is_empty() {
             let end = page::cell_end(page, start)?;
-            let (own, later) = keys.split_at(self.keys_before(page, end, keys)?);
+            let (own, later) =
+                keys.split_at(self.keys_before(page, end, keys.iter().map(|(key, _)| *key))?);
             if !own.is_empty() {
                 children.push((Cell::at(page, start)?.child()?.page, own));
             }
@@ -125,21 +105,74 @@ impl Pager<'_> {
         Ok(())
     }
 
+    /// The caller balances `page` itself.
+    fn remove_below(
+        &mut self,
+        page: &mut Page<'_>,
+        mut keys: &[impl AsRef<[u8]>],
+    ) -> Result<Change, Failure> {
+        let removal = Change::of(-(keys.len() as i64));
+        let mut start = FIRST_CELL;
+        if page::is_leaf(page) {
+            for key in keys {
+                if !self.seek(page, &mut start, key.as_ref())? {
+                    return Err(damaged());
+                }
+                self.remove_cells(page, start, 1)?;
+            }
+            return Ok(removal);
+        }
+        let mut previous = None;
+        while let Some(first) = keys.first() {
+            let probe = Probe::new(first.as_ref());
+            let mut end = page::cell_end(page, start)?;
+            while end < page.len() {
+                let (order, next_end) = self.compare_cell(page, end, probe)?;
+                if order.is_gt() {
+                    break;
+                }
+                previous = Some(start);
+                start = end;
+                end = next_end;
+            }
+            let (own, later) =
+                keys.split_at(self.keys_before(page, end, keys.iter().map(AsRef::as_ref))?);
+            let branch = Branch {
+                start,
+                previous,
+                child: Cell::at(page, start)?.child()?,
+                target: Target::Key(first.as_ref()),
+            };
+            let (mut child, _) = self.check_out(page, branch.child.page)?;
+            let old_bytes = child.len();
+            let change = self.remove_below(&mut child, own)?;
+            if child.len() < MERGE_BYTES {
+                // A merge moves the cells of this page.
+                previous = None;
+                start = FIRST_CELL;
+            }
+            self.put_child(page, branch, child.into_vec(), old_bytes, change)?;
+            keys = later;
+        }
+        Ok(removal)
+    }
+
     /// How many of `keys` are below the cell at `start`; all of them at the end of the page.
-    fn keys_before(
+    fn keys_before<'k>(
         &self,
         page: &[u8],
         start: usize,
-        keys: &[(&[u8], usize)],
+        keys: impl ExactSizeIterator<Item = &'k [u8]>,
     ) -> Result<usize, Failure> {
+        let all = keys.len();
         if start < page.len() {
-            for (count, (key, _)) in keys.iter().enumerate() {
+            for (count, key) in keys.enumerate() {
                 let (order, _) = self.compare_cell(page, start, Probe::new(key))?;
                 if order.is_le() {
                     return Ok(count);
                 }
             }
         }
-        Ok(keys.len())
+        Ok(all)
     }
 }

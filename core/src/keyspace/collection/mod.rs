@@ -316,7 +316,8 @@ pub(super) fn page_bytes(payload: &[u8]) -> Option<u64> {
     payload_head(payload, &mut 0).map(|(_, _, bytes)| bytes)
 }
 
-fn payload_head<'p>(payload: &'p [u8], at: &mut usize) -> Option<(&'p [u8], u64, u64)> {
+/// The attributes, the next page number and the total size of the pages.
+pub(super) fn payload_head<'p>(payload: &'p [u8], at: &mut usize) -> Option<(&'p [u8], u64, u64)> {
     Some((
         sized(payload, at)?,
         varint(payload, at)?,

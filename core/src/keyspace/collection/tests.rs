@@ -143,6 +143,36 @@ fn a_sorted_tree_equals_a_map_and_frees_every_page() {
 }
 
 #[test]
+fn bulk_removals_keep_the_other_keys_and_free_every_page() {
+    let mut keyspace = Keyspace::new();
+    let mut random = StdRng::seed_from_u64(5);
+    for percent in [3, 30, 95] {
+        let mut kept: Vec<Vec<u8>> = (0..900).map(text).collect();
+        keyspace.edit(|tree| {
+            for key in &kept {
+                tree.put(Tree::MAIN, key, b"v").unwrap();
+            }
+        });
+        kept.sort();
+        while !kept.is_empty() {
+            let run = random.random_range(0..kept.len());
+            let mut removed: Vec<_> = kept.drain(run..kept.len().min(run + 30)).collect();
+            removed.extend(kept.extract_if(.., |_| random.random_ratio(percent, 100)));
+            removed.sort();
+            keyspace.edit(|tree| {
+                tree.remove_all(Tree::MAIN, &removed).unwrap();
+                assert_eq!(tree.len(Tree::MAIN), kept.len() as u64);
+                for (rank, key) in (0..).zip(&kept) {
+                    assert_eq!(tree.rank(Tree::MAIN, key).unwrap(), rank);
+                }
+            });
+            keyspace.check_snapshot();
+        }
+        assert_eq!(keyspace.paged_entries(), 0);
+    }
+}
+
+#[test]
 fn an_unsorted_tree_equals_a_vector() {
     let (mut keyspace, mut random) = (Keyspace::new(), StdRng::seed_from_u64(2));
     let mut model: Vec<Vec<u8>> = Vec::new();

@@ -17,7 +17,7 @@ use super::{Collection, Root, SPARE_BYTES_MAX, Tree};
 use crate::keyspace::Failure;
 
 /// A page that shrinks below this size is merged with a sibling.
-const MERGE_BYTES: usize = PAGE_BYTES / 4;
+pub(super) const MERGE_BYTES: usize = PAGE_BYTES / 4;
 
 /// The effect of a write on a page.
 #[derive(Clone, Copy)]
@@ -83,7 +83,7 @@ impl Collection<'_> {
                 return Ok(Change::NONE);
             }
             old = Some(pager.load(Cell::at(leaf, slot.start)?.value)?);
-            pager.remove_cells(leaf, slot, 1)
+            pager.remove_cells(leaf, slot.start, 1)
         })?;
         Ok(old)
     }
@@ -123,7 +123,7 @@ impl Collection<'_> {
         let mut value = Bytes::new();
         self.update(tree, Target::Rank(rank), &mut |pager, leaf, slot| {
             value = pager.load(Cell::at(leaf, slot.start)?.value)?;
-            pager.remove_cells(leaf, slot, 1)
+            pager.remove_cells(leaf, slot.start, 1)
         })?;
         Ok(value)
     }
@@ -134,7 +134,7 @@ impl Collection<'_> {
         while self.len(tree) > kept {
             let left = self.len(tree) - kept;
             self.update(tree, Target::Rank(ranks.start), &mut |pager, leaf, slot| {
-                pager.remove_cells(leaf, slot, left)
+                pager.remove_cells(leaf, slot.start, left)
             })?;
         }
         Ok(())
@@ -147,18 +147,32 @@ impl Collection<'_> {
         target: Target<'_>,
         write: &mut LeafWrite<'_>,
     ) -> Result<(), Failure> {
+        let mut changed = false;
+        let mut write = |pager: &mut Pager<'_>, leaf: &mut Page<'_>, slot| {
+            write(pager, leaf, slot).inspect(|change| changed |= change.rewritten)
+        };
+        let updated = self.edit_root(tree, |pager, root, entries| {
+            pager.update(root, entries, target, &mut write)
+        });
+        self.changed |= changed;
+        updated
+    }
+
+    /// Gives `edit` the root with its number of entries, and balances the root afterwards.
+    pub(super) fn edit_root(
+        &mut self,
+        tree: Tree,
+        edit: impl FnOnce(&mut Pager<'_>, &mut Page<'_>, u64) -> Result<Change, Failure>,
+    ) -> Result<(), Failure> {
         while self.roots.len() <= tree.0 {
             self.roots.push(Root {
                 entries: 0,
                 page: page::copy(EMPTY_LEAF, SPARE_BYTES_MAX),
             });
         }
-        let (root, changed) = (&mut self.roots[tree.0], &mut self.changed);
-        let mut write = |pager: &mut Pager<'_>, leaf: &mut Page<'_>, slot| {
-            write(pager, leaf, slot).inspect(|change| *changed |= change.rewritten)
-        };
+        let root = &mut self.roots[tree.0];
         let mut page = Page::Owned(mem::take(&mut root.page));
-        let change = (self.pager).update(&mut page, root.entries, target, &mut write);
+        let change = edit(&mut self.pager, &mut page, root.entries);
         root.page = page.into_vec();
         let change = change?;
         if change.rewritten {
@@ -225,17 +239,18 @@ impl Pager<'_> {
     pub(super) fn remove_cells(
         &mut self,
         leaf: &mut Page<'_>,
-        slot: Slot,
+        start: usize,
         max: u64,
     ) -> Result<Change, Failure> {
-        let (mut end, mut removed) = (slot.start, 0);
+        let mut end = start;
+        let mut removed = 0;
         while removed == 0 || removed < max && end < leaf.len() {
             let cell = Cell::at(leaf, end)?;
             self.free_field(cell.key)?;
             self.free_field(cell.value)?;
             (end, removed) = (cell.end, removed + 1);
         }
-        leaf.edit(0).drain(slot.start..end);
+        leaf.edit(0).drain(start..end);
         Ok(Change::of(-(removed as i64)))
     }
 
@@ -251,16 +266,28 @@ impl Pager<'_> {
             let slot = self.slot(page, target)?;
             return write(self, page, slot);
         }
-        let mut branch = self.branch(page, entries, target)?;
+        let branch = self.branch(page, entries, target)?;
         let number = branch.child.page;
         let (mut child, was_dirty) = self.check_out(page, number)?;
         let old_bytes = child.len();
-        let mut change = self.update(&mut child, branch.child.entries, branch.target, write)?;
+        let change = self.update(&mut child, branch.child.entries, branch.target, write)?;
         if !change.rewritten && !was_dirty {
             self.put_unchanged(&child);
             return Ok(change);
         }
-        let child = child.into_vec();
+        self.put_child(page, branch, child.into_vec(), old_bytes, change)
+    }
+
+    /// Returns a changed `child` of `old_bytes` to `page`, and removes, merges or splits it as needed.
+    pub(super) fn put_child(
+        &mut self,
+        page: &mut Page<'_>,
+        mut branch: Branch<'_>,
+        child: Vec<u8>,
+        old_bytes: usize,
+        mut change: Change,
+    ) -> Result<Change, Failure> {
+        let number = branch.child.page;
         branch.child.entries = branch
             .child
             .entries

@@ -1,7 +1,8 @@
 //! Commands that visit each leaf once, beside their versions of level 11.
 
+use crate::command::data::random::Random;
 use crate::command::test_client::TestClient;
-use crate::level::{BULK_LEVEL, WORK_LEVEL};
+use crate::level::{BIT_COUNT_LEVEL, BULK_LEVEL, WORK_LEVEL};
 use crate::resp::Reply;
 
 /// Both levels, with collections of about `count` members. Some members need overflow pages.
@@ -76,4 +77,41 @@ fn they_count_a_fraction_of_the_work() {
         let [old, new] = clients.each_mut().map(|client| client.work_of(line));
         assert!(2 * new < old, "{line}: {new} against {old}");
     }
+}
+
+#[test]
+fn a_bitmap_keeps_its_count_through_every_partial_write() {
+    let mut clients = [WORK_LEVEL, BIT_COUNT_LEVEL].map(TestClient::at_level);
+    let mut random = Random::new(1);
+    for step in 0..400 {
+        if step == 100 {
+            // This bitmap has chunks by now, and stays without a count.
+            clients[0].level = BIT_COUNT_LEVEL;
+        }
+        let at = random.below(20_000);
+        let text = at.to_string().repeat(1 + random.below(600) as usize);
+        let line = match random.below(4) {
+            0 => format!("SETBIT k {} {}", at * 7, at % 2),
+            1 => format!("SETRANGE k {at} {text}"),
+            2 => format!("APPEND k {text}"),
+            _ => format!("BITFIELD k SET i33 {at} -7 INCRBY u9 {} 300", at + 5),
+        };
+        let [old, new] = clients
+            .each_mut()
+            .map(|client| [client.run(&line), client.run("BITCOUNT k")]);
+        assert_eq!(old, new, "step {step}");
+    }
+    let [old, new] = clients
+        .each_mut()
+        .map(|client| client.work_of("BITCOUNT k 0 -1"));
+    assert!(20 * new < old, "{new} against {old}");
+    let [old, new] = clients.each_mut().map(|client| {
+        client.run("COPY k copy");
+        client.reload_from_snapshot();
+        (
+            client.run("BITCOUNT copy"),
+            client.transact(|txn| txn.view().digest().unwrap()),
+        )
+    });
+    assert_eq!(old, new);
 }

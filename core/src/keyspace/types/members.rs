@@ -123,10 +123,15 @@ impl Collection<'_> {
             .map(|member| (hash48(member), member))
             .collect();
         sorted.sort_unstable();
-        let keys = sorted
-            .into_iter()
-            .map(|(hash, member)| concat(&hash_prefix(hash), member));
-        self.remove_all(Tree::MAIN, keys)
+        // Chunks bound the memory of the keys.
+        for chunk in sorted.chunks(4096) {
+            let keys: Vec<_> = chunk
+                .iter()
+                .map(|(hash, member)| concat(&hash_prefix(*hash), member))
+                .collect();
+            self.remove_all(Tree::MAIN, &keys)?;
+        }
+        Ok(())
     }
 
     /// The first bytes and the length of the value of `member`.

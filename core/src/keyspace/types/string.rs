@@ -4,6 +4,9 @@
 //! collection of fixed-size chunks, so later writes cost only the chunks that they touch. The main
 //! tree maps a chunk's offset to its bytes, missing bytes are zero, and the attributes hold the
 //! length.
+//!
+//! Reading all chunks takes a lookup for each, and bitmaps are usually counted whole. A string that
+//! got its chunks at level 12 or later therefore has the number of its set bits after the length.
 
 use std::ops::{ControlFlow, Range};
 
@@ -11,9 +14,11 @@ use bytes::{Buf, BufMut};
 
 use super::pieces::ValuePieces;
 use crate::allowance;
-use crate::keyspace::collection::{Collection, Tree, damaged};
+use crate::bits::count_ones;
+use crate::keyspace::collection::{Collection, Tree, damaged, payload_head};
+use crate::keyspace::record::Header;
 use crate::keyspace::{Expire, Failure, Kind, Txn, View, What};
-use crate::level::DATA_TYPES_LEVEL;
+use crate::level::{BIT_COUNT_LEVEL, DATA_TYPES_LEVEL};
 use crate::work::Work;
 
 /// A partial write leaves a string of up to this length flat.
@@ -95,6 +100,20 @@ impl View<'_> {
         Ok(len)
     }
 
+    /// The number of set bits of the string at `key`, if its record has it. It counts a lookup only then.
+    pub(crate) fn stored_bit_count(&self, key: &[u8]) -> Result<Option<i64>, Failure> {
+        if self.level() < BIT_COUNT_LEVEL {
+            return Ok(None);
+        }
+        let has_count = self.peek(key, &mut |header, payload| {
+            bit_count(header, payload).is_some()
+        })?;
+        if has_count != Some(true) {
+            return Ok(None);
+        }
+        Ok(self.record(key, &mut bit_count)?.flatten())
+    }
+
     /// The length of the string at `key`. Fails with `WrongType`.
     pub(crate) fn string_len(&self, key: &[u8]) -> Result<Option<usize>, Failure> {
         self.string_pieces(key, |_| 0..0, |_| ControlFlow::Break(()))
@@ -134,14 +153,24 @@ impl Txn<'_> {
             return Ok(len);
         }
         let mut chunks = Collection::replacing(view.source(), Kind::String, header);
-        match header.filter(|header| header.layout.structured) {
-            Some(header) => chunks = Collection::decode(view.source(), &header, &payload)?,
-            None => write_chunks(&mut chunks, 0, &payload)?,
+        let mut set_bits;
+        if let Some(header) = header.filter(|header| header.layout.structured) {
+            chunks = Collection::decode(view.source(), &header, &payload)?;
+            set_bits = bit_count(&header, &payload);
+        } else {
+            let written = write_chunks(&mut chunks, 0, &payload)?;
+            set_bits = (self.level() >= BIT_COUNT_LEVEL).then_some(written);
         }
         for (at, part) in parts {
-            write_chunks(&mut chunks, *at, part)?;
+            let gained = write_chunks(&mut chunks, *at, part)?;
+            set_bits = set_bits.map(|count| count + gained);
         }
-        chunks.set_attributes(&(len as u64).to_le_bytes());
+        let mut attributes = Vec::with_capacity(16);
+        attributes.put_u64_le(len as u64);
+        if let Some(count) = set_bits {
+            attributes.put_i64_le(count);
+        }
+        chunks.set_attributes(&attributes);
         chunks.touch();
         self.save(key, chunks.finish(), &[])?;
         Ok(len)
@@ -197,25 +226,38 @@ pub(super) fn visit_chunks(
     Ok(())
 }
 
+/// The number of set bits that a string with chunks has in its record.
+fn bit_count(header: &Header, payload: &[u8]) -> Option<i64> {
+    if header.meta.kind != Kind::String || !header.layout.structured {
+        return None;
+    }
+    let (attributes, ..) = payload_head(payload, &mut 0)?;
+    attributes.get(size_of::<u64>()..)?.try_get_i64_le().ok()
+}
+
+/// Returns the change in the number of set bits.
 fn write_chunks(
     chunks: &mut Collection<'_>,
     mut at: usize,
     mut bytes: &[u8],
-) -> Result<(), Failure> {
+) -> Result<i64, Failure> {
+    let mut gained = count_ones(bytes);
     while !bytes.is_empty() {
         let (key, within) = (chunk_key(at), at % CHUNK_BYTES);
         let (part, rest) = bytes.split_at(bytes.len().min(CHUNK_BYTES - within));
         if part.len() == CHUNK_BYTES {
-            chunks.put(Tree::MAIN, &key, part)?;
+            let old = chunks.put(Tree::MAIN, &key, part)?;
+            gained -= count_ones(&old.unwrap_or_default());
         } else {
             let mut chunk = Vec::from(chunks.get(Tree::MAIN, &key)?.unwrap_or_default());
             chunk.resize(chunk.len().max(within + part.len()), 0);
+            gained -= count_ones(&chunk[within..][..part.len()]);
             chunk[within..][..part.len()].copy_from_slice(part);
             chunks.put(Tree::MAIN, &key, &chunk)?;
         }
         (at, bytes) = (at + part.len(), rest);
     }
-    Ok(())
+    Ok(gained)
 }
 
 /// The key of the chunk that holds the byte at `offset`.
