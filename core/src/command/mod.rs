@@ -37,6 +37,7 @@ pub use table::{TABLE, all, find};
 
 pub use self::bounded_read::{BoundedRead, try_brief_read};
 pub use self::data::key::database::selected;
+pub use self::data::key::scan_count;
 #[doc(hidden)]
 pub use self::replicated::ingest::fuzz_rdb;
 pub use self::replicated::once::{Attempt, REPLY_BYTES_MAX as ONCE_REPLY_BYTES_MAX, unwrapped};

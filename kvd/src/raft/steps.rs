@@ -18,14 +18,17 @@ pub(crate) enum StepMark {
     /// It begins a step with scripts, after a PUBLISH that the connection has yet to perform. If a
     /// script publishes, the step is undone and the batch ends before it.
     BeginsAfterMessage = 4,
+    /// It begins the step of a blocking pop. If that finds nothing, the batch ends before it.
+    BeginsAttempt = 5,
 }
 
-const ALL: [StepMark; 5] = [
+const ALL: [StepMark; 6] = [
     StepMark::Continues,
     StepMark::Begins,
     StepMark::BeginsBoundedRead,
     StepMark::BeginsReturningMessages,
     StepMark::BeginsAfterMessage,
+    StepMark::BeginsAttempt,
 ];
 
 /// Added to the mark of the step that the watched keys belong to.

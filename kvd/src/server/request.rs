@@ -108,6 +108,8 @@ pub(crate) struct Request {
     pub(super) grant: Option<u64>,
     /// The client caches what it reads.
     pub(super) is_tracked: bool,
+    /// It is a blocking pop that may be tried together with the commands behind it.
+    pub(super) is_attempt: bool,
 }
 
 impl Request {
@@ -117,6 +119,14 @@ impl Request {
 
     pub(crate) fn scans_keys(&self) -> bool {
         matches!(self.spec.name, "keys" | "scan" | "randomkey")
+    }
+
+    /// The number of keys that a SCAN asks for. `None` for other commands.
+    pub(super) fn scan_count(&self) -> Option<usize> {
+        if !self.scans_keys() {
+            return None;
+        }
+        command::scan_count(self.spec, &self.args.slices())
     }
 
     /// Whether it needs the interpreter, directly or inside ONCE.

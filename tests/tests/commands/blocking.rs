@@ -1,9 +1,10 @@
 //! Blocking commands on leaders and followers.
 
 use std::net::Shutdown;
+use std::time::Duration;
 
 use kvd::raft::transport::Limits;
-use kvd_tests::{Client, Node, cluster, leader, shared, until};
+use kvd_tests::{Client, Node, cluster, cluster_with, leader, pause, shared, until};
 
 use crate::cluster::hazards::proxied::{SMALL_LOG, Wired};
 use crate::dialogue::{Dialogue as _, shown};
@@ -382,4 +383,68 @@ fn a_claim_of_a_deleted_entry_waits_without_writing() {
         client.asks("XREADGROUP GROUP g c BLOCK 300 CLAIM 0 STREAMS s >", "*nil");
         assert!(log_length(node) <= before + 2);
     });
+}
+
+#[test]
+fn pipelined_pops_share_a_commit_until_one_has_to_wait() {
+    with_cluster(2, |nodes| {
+        for node in nodes.iter() {
+            let mut client = node.client();
+            client.asks("FLUSHALL; RPUSH q a b c d; ZADD z 1 m", "OK; 4; 1");
+            let before = log_length(&nodes[0]);
+            client.asks(
+                "BLPOP q 0; INCR n; BLMOVE q r LEFT LEFT 0; BZPOPMIN z 0; BLPOP n 0; LLEN q",
+                "[q a]; 1; b; [z m 1]; -WRONGTYPE; 2",
+            );
+            assert_eq!(log_length(&nodes[0]), before + 1);
+
+            let mut waiter = blocked(
+                node,
+                "BLPOP q 0; BLPOP q 0; BRPOPLPUSH q r 0; INCR n; BLPOP q 0; SELECT 1",
+            );
+            waiter.hears("[q c]; [q d]");
+            client.asks("GET n", "1");
+            assert!(!shown(&client.call(&["CLIENT", "LIST"])).contains("db=1"));
+            client.asks("RPUSH q e f", "2");
+            waiter.hears("e; 2; [q f]; OK");
+
+            let gone = blocked(node, "BLPOP r 0; BLPOP q 0; INCR n");
+            gone.split_writer().shutdown(Shutdown::Both).unwrap();
+            until_blocked(node, 0);
+            client.asks("RPUSH q x; INCR n", "1; 3");
+        }
+    });
+}
+
+#[test]
+fn a_pipelined_pop_does_not_pass_an_older_waiter() {
+    with_cluster(1, |nodes| {
+        let mut older = blocked(&nodes[0], "BLPOP q 0");
+        let mut client = nodes[0].client();
+        client.asks(
+            "RPUSH r a; BLPOP r 0; RPUSH q x; BLPOP q 0.01",
+            "1; [r a]; 1; *nil",
+        );
+        older.hears("[q x]");
+    });
+}
+
+#[test]
+fn a_half_closed_client_gets_the_jobs_of_a_slow_commit() {
+    let _shared = shared();
+    let temp = tempfile::tempdir().unwrap();
+    let nodes = cluster_with(temp.path(), &["redb"; 2], &["--election-timeout", "10s"]);
+    let mut client = nodes[0].client();
+    client.asks("RPUSH q a b", "2");
+    let before = log_length(&nodes[0]);
+    nodes[1].pause();
+    client.say("BLPOP q 0; BLPOP q 0");
+    until("the pops are in the log", || log_length(&nodes[0]) > before);
+    client.split_writer().shutdown(Shutdown::Write).unwrap();
+    pause(
+        "longer than the grace of a closed client",
+        Duration::from_millis(1500),
+    );
+    nodes[1].resume();
+    client.hears("[q a]; [q b]");
 }

@@ -22,7 +22,7 @@ const STEPS_KEPT: usize = 16;
 pub(super) enum BatchStep {
     /// A reply that needs no execution but has to keep its place.
     Reply(Reply),
-    /// A read or a write.
+    /// A read or a write. An [attempt](Self::attempt) becomes `Blocking` if it has to run alone.
     Command(Request),
     /// A read or a write that may wait for a key.
     Blocking(Request),
@@ -96,6 +96,15 @@ impl BatchStep {
         self.commands().any(|request| request.spec.is_write())
     }
 
+    /// Its request, if that is a blocking pop which may share a proposal.
+    #[inline]
+    pub(super) fn attempt(&self) -> Option<&Request> {
+        match self {
+            BatchStep::Command(request) if request.is_attempt => Some(request),
+            _ => None,
+        }
+    }
+
     /// Its PUBLISH and SPUBLISH requests.
     pub(super) fn messages(&self) -> impl Iterator<Item = &Request> {
         let publishes = Flags::PUBSUB.with(Flags::MAY_REPLICATE);
@@ -155,6 +164,7 @@ pub(super) struct Batch {
     steps: VecDeque<BatchStep>,
     bytes: usize,
     is_closed: bool,
+    has_attempt: bool,
 }
 
 impl Batch {
@@ -162,6 +172,7 @@ impl Batch {
     pub(super) fn push(&mut self, step: BatchStep) {
         let bytes = step.bytes();
         self.bytes += bytes;
+        self.has_attempt |= step.attempt().is_some();
         self.is_closed |= step.runs_alone()
             // The next request must find the documents of a dropped index gone.
             || step.commands().any(Request::changes_index)
@@ -173,6 +184,11 @@ impl Batch {
     /// Whether it must be executed before the next request is parsed.
     pub(super) fn is_closed(&self) -> bool {
         self.is_closed
+    }
+
+    /// Whether a step that is added now may have to wait for a blocking pop.
+    pub(super) fn has_attempt(&self) -> bool {
+        self.has_attempt
     }
 
     /// Whether its client may be sending faster than the kernel's buffer allows.
@@ -220,6 +236,7 @@ impl Batch {
             self.steps.shrink_to(STEPS_KEPT);
             self.bytes = 0;
             self.is_closed = false;
+            self.has_attempt = false;
         }
     }
 }

@@ -2,7 +2,7 @@
 
 use bytes::{Buf as _, Bytes};
 use kvd_core::command;
-use kvd_core::resp::{Parsed, Reply, RequestParser};
+use kvd_core::resp::{Limits, Parsed, Reply, RequestParser};
 
 use super::affinity::Affinity;
 use super::socket::Socket;
@@ -84,4 +84,14 @@ pub(super) fn may_be_write(input: &[u8]) -> bool {
         Ok(spec) => spec.is_write(),
         Err(_) => true,
     }
+}
+
+/// Whether `input` begins with a whole read or write of at most `bytes_max`.
+pub(super) fn begins_with_data_command(input: &[u8], bytes_max: usize) -> bool {
+    let mut parser = RequestParser::new(Limits::default());
+    let Parsed::Command { args, .. } = parser.parse(&input[..input.len().min(bytes_max)]) else {
+        return false;
+    };
+    let args: Vec<&[u8]> = args.iter().collect();
+    command::lookup(&args).is_ok_and(|spec| spec.is_read() || spec.is_write())
 }

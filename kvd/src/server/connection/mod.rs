@@ -41,7 +41,7 @@ use self::batch::BatchStep;
 use self::execute::BatchExecutor;
 use self::gate::RequestGate;
 use self::indexes::{check_index_change, needs_index_check};
-use self::input::{NextInput, may_be_write, next_input};
+use self::input::{NextInput, begins_with_data_command, may_be_write, next_input};
 use self::output::ReplyWriter;
 use self::pause::Paused;
 use self::plan::Planner;
@@ -224,7 +224,7 @@ impl Connection {
                     return Err(Disconnected);
                 }
             }
-            if self.planner.batch().is_closed() {
+            if self.is_batch_complete() {
                 self.execute_batch().await?;
                 self.update_input_limits();
                 has_executed = true;
@@ -232,6 +232,21 @@ impl Connection {
         };
         self.execute_batch().await?;
         Ok(RoundEnd::Answered { needed })
+    }
+
+    /// Whether the batch must be executed before the next request is parsed.
+    ///
+    /// A blocking pop may wait for ever. A request joins behind it only if it is a read or a write, whose
+    /// planning does not change the session. It must need no shared memory, and MONITOR must be off.
+    #[inline]
+    fn is_batch_complete(&mut self) -> bool {
+        let batch = self.planner.batch();
+        if batch.is_closed() || !batch.has_attempt() {
+            return batch.is_closed();
+        }
+        let room = OWN_REQUEST_BYTES.saturating_sub(batch.bytes());
+        self.shared.host.audience().monitors().any()
+            || !begins_with_data_command(&self.output.socket().input, room)
     }
 
     /// Reads input that has already arrived, for the open batch. Returns whether there was any.
@@ -270,6 +285,9 @@ impl Connection {
     async fn wait_for(&mut self, request: &mut Request) -> Result<bool, Disconnected> {
         if let Some(paused) = Paused::of_request(&self.shared, &self.session, request).await {
             self.execute_batch().await?;
+            if self.session.is_closing() {
+                return Ok(false);
+            }
             let socket = self.output.socket();
             socket.report_running(request);
             if !paused

@@ -7,7 +7,7 @@ use kvd_core::resp::Reply;
 use crate::env::{self, Env};
 use crate::node::{ReadLevel, Reading};
 use crate::server::host::{Host, internal};
-use crate::server::reads::{ReadAttempts, Views, failed};
+use crate::server::reads::{INLINE_READS_MAX, ReadAttempts, Views, failed};
 use crate::server::session::{Session, watched_bytes};
 
 pub(super) fn multi(session: &mut Session) -> Reply {
@@ -59,11 +59,18 @@ pub(super) async fn watch(
             Ok((reading, _)) => reading,
             Err(error) => return error.into_reply(),
         };
-        let seen = env::blocking(&*env.workers, move || {
+        let is_inline =
+            keys.len() <= INLINE_READS_MAX && host.reads_are_fast() && reading.fetcher.is_none();
+        let look = move || {
             let seen = modified(&reading, db, &keys);
             (keys, seen)
-        });
-        match seen.await {
+        };
+        let seen = if is_inline {
+            Some(look())
+        } else {
+            env::blocking(&*env.workers, look).await
+        };
+        match seen {
             // Remove expired keys first, or the transaction's own entry would change them.
             Some((back, Ok((_, met_due)))) if attempts.must_repeat(met_due) => keys = back,
             Some((keys, Ok((seen, _)))) => {

@@ -23,6 +23,7 @@ pub(super) use self::claim::Claim;
 pub(super) use self::executor::ReadExecutor;
 use self::executor::{Obstacle, ReadOptions};
 pub(super) use self::views::{ReadAttempts, Views, failed};
+pub(super) use self::worker::SHORT_SCAN_KEYS_MAX;
 use self::worker::{LongCommands, WorkerGrant, class_of, spend_slice};
 use super::cursors::Cursors;
 use super::host::{Condition, Host};

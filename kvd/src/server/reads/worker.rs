@@ -13,8 +13,8 @@ use crate::admission::limits::{LONG_READ_TIME, SHORT_READ_TIME, SLICE_TIME, WAKE
 use crate::admission::{Admission, Grant, Pool, Refused, Ticket, WorkClass};
 use crate::server::request::Request;
 
-/// A SCAN with a longer COUNT is as long as KEYS.
-const SHORT_COUNT_DIGITS: usize = 5;
+/// Scans of more keys in all are as long as KEYS.
+pub(in crate::server) const SHORT_SCAN_KEYS_MAX: usize = 99_999;
 
 /// The right to execute reads on a worker.
 pub(crate) struct WorkerGrant {
@@ -127,26 +127,18 @@ fn pool_for<'a>(admission: &'a Admission, class: WorkClass, requests: &[Request]
     }
 }
 
-/// Short if all requests are cheap, apart from one short scan.
+/// Short if all requests are cheap, apart from scans of few keys.
 fn class_of_scan(requests: &[Request]) -> WorkClass {
-    let mut costly = requests.iter().filter(|request| request.is_costly_read());
-    if costly.next().is_none_or(is_short_scan) && costly.next().is_none() {
+    let keys = requests
+        .iter()
+        .filter(|request| request.is_costly_read())
+        .map(|request| request.scan_count().unwrap_or(usize::MAX))
+        .fold(0, usize::saturating_add);
+    if keys <= SHORT_SCAN_KEYS_MAX {
         WorkClass::Short
     } else {
         WorkClass::Long
     }
-}
-
-fn is_short_scan(request: &Request) -> bool {
-    let mut options = request
-        .args
-        .iter()
-        .zip(request.args.iter().skip(1))
-        .step_by(2);
-    let has_long_count = options.any(|(name, value)| {
-        name.eq_ignore_ascii_case(b"COUNT") && value.len() > SHORT_COUNT_DIGITS
-    });
-    request.scans_keys() && request.spec.name != "keys" && !has_long_count
 }
 
 #[cfg(test)]
@@ -172,6 +164,7 @@ mod tests {
                 level: 0,
                 grant: None,
                 is_tracked: false,
+                is_attempt: false,
             }
         };
         let grant = |lines: &str| {
@@ -184,10 +177,20 @@ mod tests {
             .now_or_never()
         };
         let _running = [(); 2].map(|()| grant("KEYS *").unwrap());
-        for long in ["KEYS *", "SCAN 0 COUNT 100000", "SCAN 0; SUNION a b"] {
+        for long in [
+            "KEYS *",
+            "SCAN 0 COUNT 100000",
+            "SCAN 0; SUNION a b",
+            "SCAN 0 COUNT 60000; SCAN 0 COUNT 60000",
+        ] {
             assert!(grant(long).is_none(), "{long}");
         }
-        for short in ["SCAN 0", "GET a; SCAN 0 COUNT 10", "RANDOMKEY; RANDOMKEY"] {
+        for short in [
+            "SCAN 0",
+            "SCAN 0; SCAN 7",
+            "GET a; SCAN 0 COUNT 10",
+            "RANDOMKEY; RANDOMKEY",
+        ] {
             assert!(grant(short).is_some(), "{short}");
         }
     }

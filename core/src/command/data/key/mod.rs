@@ -145,6 +145,16 @@ fn parse_scan<'a>(args: &[&'a [u8]]) -> Result<(u64, ScanOptions<'a>), Reply> {
     ))
 }
 
+/// The number of keys that a valid SCAN asks for. `None` for other requests.
+pub fn scan_count(spec: &Spec, args: &[&[u8]]) -> Option<usize> {
+    if spec.name != "scan" {
+        return None;
+    }
+    parse_scan(args)
+        .ok()
+        .map(|(_, options)| options.count as usize)
+}
+
 fn scan(call: &Call<'_>, view: &View<'_>, reply: &mut RangeReply<'_>) -> Written {
     let (cursor, options) = parse_scan(call.args)?;
     reply.listing(|found| {

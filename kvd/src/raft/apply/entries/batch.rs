@@ -137,7 +137,7 @@ impl RunningBatch<'_> {
         }
         if !matches!(
             mark,
-            StepMark::BeginsBoundedRead | StepMark::BeginsAfterMessage
+            StepMark::BeginsBoundedRead | StepMark::BeginsAfterMessage | StepMark::BeginsAttempt
         ) {
             return Ok(StepStart::Ordinary);
         }
@@ -165,10 +165,11 @@ impl RunningBatch<'_> {
         let mut args = Vec::new();
         while self.replies.len() < first + count && self.commands.next_into(&mut args)? {
             let call = self.call(&args);
-            let reply = if mark == StepMark::BeginsBoundedRead {
-                read.run(&call, txn, &mut *execute)?
-            } else {
-                Some(execute(&call, txn)?).filter(|reply| !is_left_out(reply))
+            let reply = match mark {
+                StepMark::BeginsBoundedRead => read.run(&call, txn, &mut *execute)?,
+                StepMark::BeginsAttempt => Some(execute(&call, txn)?)
+                    .filter(|reply| !matches!(reply, Reply::Null | Reply::NullArray)),
+                _ => Some(execute(&call, txn)?).filter(|reply| !is_left_out(reply)),
             };
             let Some(reply) = reply else {
                 txn.rollback(savepoint);

@@ -50,9 +50,10 @@ pub(super) fn defers_rest(
     match steps.at(position) {
         StepMark::Continues => Ok(false),
         StepMark::BeginsBoundedRead => Ok(!has_light_room(txn)),
-        StepMark::Begins | StepMark::BeginsAfterMessage | StepMark::BeginsReturningMessages => {
-            any_must_wait(rest.clone(), steps.step_len(position), txn)
-        }
+        StepMark::Begins
+        | StepMark::BeginsAfterMessage
+        | StepMark::BeginsReturningMessages
+        | StepMark::BeginsAttempt => any_must_wait(rest.clone(), steps.step_len(position), txn),
     }
 }
 

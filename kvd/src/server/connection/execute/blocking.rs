@@ -13,7 +13,7 @@ use kvd_core::resp::Reply;
 use tokio::time::{Instant, sleep};
 
 use super::redirect::refusals;
-use crate::admission::WorkClass;
+use crate::admission::{Cancellation, WorkClass};
 use crate::env;
 use crate::node::ReadLevel;
 use crate::raft::entry::Group;
@@ -147,7 +147,10 @@ async fn serve(
         let waiter = new_waiter(shared, session, request, command.clone());
         let socket = output.socket();
         if socket
-            .unless_gone(is_promising(shared, request, &waiter), ARRIVAL_GRACE)
+            .unless_gone(
+                is_promising(shared, request, command.clone()),
+                ARRIVAL_GRACE,
+            )
             .await?
         {
             let batch = waiter.unconfirmed_batch(&command.whole_attempt(), request.grant);
@@ -225,18 +228,44 @@ fn new_waiter(
     ))
 }
 
+/// Whether a blocking pop will probably be served at once, so that it may begin a proposal.
+pub(super) async fn is_worth_trying(shared: &Shared, socket: &mut Socket, pop: &Request) -> bool {
+    let command = pop.blocking().expect("the request may wait");
+    shared.blocked.may_skip_barrier()
+        && socket
+            .unless_gone(is_promising(shared, pop, command), ARRIVAL_GRACE)
+            .await
+            == Some(true)
+}
+
+/// Completes a `proposal` that begins with a blocking pop. It is withdrawn if the client closes while it
+/// is queued. Once it is in the log its replies are awaited, since the client may still read them.
+pub(super) async fn unless_withdrawn<T>(
+    socket: &mut Socket,
+    client: &Cancellation,
+    mut proposal: impl Future<Output = Result<T, BatchError>> + Unpin,
+) -> Result<Result<T, BatchError>, Disconnected> {
+    if let Some(proposed) = socket.unless_gone(&mut proposal, HALF_CLOSE_GRACE).await {
+        return Ok(proposed);
+    }
+    client.cancel();
+    match proposal.await {
+        Err(BatchError::Overloaded) => Err(Disconnected),
+        proposed => Ok(proposed),
+    }
+}
+
 /// Whether this node's view has something to take. An attempt then needs no barrier. After a failure
 /// the first step runs as usual, and reports it.
-async fn is_promising(shared: &Shared, request: &Request, waiter: &Arc<Waiter>) -> bool {
+async fn is_promising(shared: &Shared, request: &Request, command: Blocking) -> bool {
     let Ok(reading) = shared.host.read(ReadLevel::Local, 0).await else {
         return false;
     };
     let is_inline = is_quick(&*shared.host, request) && reading.fetcher.is_none();
-    let waiter = waiter.clone();
     let db = request.db;
     let look = move || {
         let view = reading.database(db);
-        view.is_ok_and(|view| matches!(waiter.command.is_promising(&view), Ok(true)))
+        view.is_ok_and(|view| matches!(command.is_promising(&view), Ok(true)))
     };
     if is_inline {
         return look();

@@ -67,9 +67,7 @@ impl BatchExecutor {
         let Some(last) = steps.last() else {
             return Ok(());
         };
-        if let BatchStep::Command(request) = last {
-            session.entry.info().command = request.spec.name;
-        }
+        report_last_command(session, steps);
         let ended_by = last
             .request()
             .filter(|_| last.runs_alone())
@@ -93,11 +91,21 @@ impl BatchExecutor {
                 batch.discard(batch.len());
                 break;
             }
-            let stays_out = self.proposer.take_has_left_out_step() && !steps[0].writes();
-            let proposal = rules
+            let stays_out = self.proposer.take_has_left_out_step()
+                && (!steps[0].writes() || steps[0].attempt().is_some());
+            let mut proposal = rules
                 .as_mut()
                 .filter(|_| !stays_out)
                 .and_then(|rules| rules.proposal(steps));
+            if let Some(pop) = steps[0].attempt() {
+                let behind = &steps[1..proposal.map_or(1, Segment::len)];
+                let saves_commit = behind.iter().any(BatchStep::writes)
+                    && Box::pin(blocking::is_worth_trying(shared, output.socket(), pop)).await;
+                if !saves_commit {
+                    steps[0] = BatchStep::Blocking(pop.clone());
+                    proposal = None;
+                }
+            }
             let segment = proposal.unwrap_or_else(|| segment::unlogged(steps));
             let steps = &mut steps[..segment.len()];
             if !matches!(segment, Segment::Proposal(_)) {
@@ -122,7 +130,10 @@ impl BatchExecutor {
             }
             if let [step @ BatchStep::Blocking(_)] = steps {
                 Box::pin(blocking::execute(shared, session, output, step)).await?;
-                batch.discard(1);
+                // The commands of a client that has gone while it waited are not executed.
+                batch.discard(if session.is_closing() { batch.len() } else { 1 });
+                session.forget_barrier();
+                report_last_command(session, batch.steps());
                 continue;
             }
             let started = Instant::now();
@@ -213,6 +224,9 @@ async fn run(
             let proposal = pin!(proposer.propose(session, steps, is_heavy, socket.memory.waited()));
             let proposal = pin!(unless_paused(&shared.clients, &client, proposal));
             let proposed = match is_bulk.then(|| shared.admission.try_read_ahead()).flatten() {
+                _ if steps[0].attempt().is_some() => {
+                    Box::pin(blocking::unless_withdrawn(socket, &client, proposal)).await?
+                }
                 Some(_grant) => Box::pin(socket.reading_ahead(proposal)).await,
                 None => socket.watching(proposal).await,
             };
@@ -237,6 +251,14 @@ async fn run(
     answer(shared, session, output, batch, executed, probe, started)
         .await
         .map(Ok)
+}
+
+/// Shows the last of `steps` in CLIENT LIST, if it is a read or a write.
+#[inline]
+fn report_last_command(session: &Session, steps: &[BatchStep]) {
+    if let Some(BatchStep::Command(request)) = steps.last() {
+        session.entry.info().command = request.spec.name;
+    }
 }
 
 fn cut_off_guard(session: &Session, segment: Segment, steps: &[BatchStep]) -> CutOffGuard {

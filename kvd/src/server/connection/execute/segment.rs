@@ -9,6 +9,7 @@ use crate::node::ReadLevel;
 use crate::push::{AwaitedKeys, Topics};
 use crate::server::connection::batch::{BatchStep, commands};
 use crate::server::host::Host;
+use crate::server::reads::SHORT_SCAN_KEYS_MAX;
 use crate::server::request::Request;
 use crate::server::session::Session;
 
@@ -78,6 +79,13 @@ impl<'a> ProposalRules<'a> {
         for step in steps {
             bytes += step.bytes();
             let mut joins = self.may_share(step) && bytes <= self.bytes_max;
+            if first.attempt().is_some() {
+                // A job must not wait for a slow script.
+                joins &= !step.commands().any(Request::runs_script);
+            } else {
+                // A client's close withdraws its attempts, but not the writes before them.
+                joins &= step.attempt().is_none();
+            }
             if !self.marks_steps
                 && let BatchStep::Command(request) = step
             {
@@ -111,6 +119,9 @@ impl<'a> ProposalRules<'a> {
     fn may_share(&self, step: &BatchStep) -> bool {
         match step {
             BatchStep::Reply(_) => true,
+            BatchStep::Command(request) if request.is_attempt => {
+                self.marks_steps && !self.has_older_waiter(request)
+            }
             BatchStep::Command(request) if !request.is_costly_read() => {
                 !request.spec.has(Flags::LOCAL)
             }
@@ -122,6 +133,14 @@ impl<'a> ProposalRules<'a> {
                 .commands()
                 .all(|request| !self.has_local_reads && has_counted_work(request)),
         }
+    }
+
+    fn has_older_waiter(&self, pop: &Request) -> bool {
+        self.awaited.any()
+            && pop
+                .spec
+                .keys_of(&pop.args.slices())
+                .any(|key| !self.awaited.queues_of(pop.db, key).is_empty())
     }
 
     /// Whether a subscriber could see the keyspace events of later writes before this message. The
@@ -154,17 +173,22 @@ pub(super) fn unlogged(steps: &[BatchStep]) -> Segment {
     let BatchStep::Command(first) = &steps[0] else {
         return Segment::Single;
     };
+    let is_scan = first.scan_count().is_some();
+    let mut scanned_keys: usize = 0;
     let joins = |step: &&BatchStep| match step {
         BatchStep::Reply(_) => true,
-        BatchStep::Command(request) => {
-            request.spec.is_read() && request.db == first.db && !reads_alone(request)
+        BatchStep::Command(request) if request.db != first.db => false,
+        BatchStep::Command(request) if is_scan => {
+            scanned_keys = scanned_keys.saturating_add(request.scan_count().unwrap_or(usize::MAX));
+            scanned_keys <= SHORT_SCAN_KEYS_MAX
         }
+        BatchStep::Command(request) => request.spec.is_read() && !reads_apart(request),
         _ => false,
     };
     Segment::Reads(steps.iter().take_while(joins).count().max(1))
 }
 
 /// A local read skips the read barrier, and a costly scan holds one of few permits.
-fn reads_alone(request: &Request) -> bool {
+fn reads_apart(request: &Request) -> bool {
     request.spec.has(Flags::LOCAL) || request.is_costly_read() && request.scans_keys()
 }

@@ -41,7 +41,8 @@ impl StepProposer {
         self.marks_steps = rules.is_some_and(|rules| rules.marks_steps);
     }
 
-    /// Whether apply has left the next step out. A read must then execute outside the log.
+    /// Whether apply has left the next step out. A read must then execute outside the log, and a
+    /// blocking pop must wait.
     pub(super) fn take_has_left_out_step(&mut self) -> bool {
         std::mem::take(&mut self.has_left_out_step)
     }
@@ -141,6 +142,7 @@ impl StepProposer {
                 StepMark::BeginsReturningMessages
             }
             _ if follows_message && runs_script(step) => StepMark::BeginsAfterMessage,
+            _ if step.attempt().is_some() => StepMark::BeginsAttempt,
             _ if step.writes() => StepMark::Begins,
             // A point read costs no more than the write of its value.
             BatchStep::Command(request) if !request.is_costly_read() => StepMark::Begins,

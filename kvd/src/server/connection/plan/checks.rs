@@ -44,6 +44,7 @@ pub(super) fn check(
         level,
         grant: session.login().grant(),
         is_tracked: false,
+        is_attempt: false,
     })
 }
 

@@ -11,6 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kvd_core::command::{Action, Effect, Role, Spec};
+use kvd_core::level::STEPS_LEVEL;
 use kvd_core::resp::Reply;
 
 use super::batch::{Batch, BatchStep};
@@ -101,6 +102,14 @@ impl Planner {
                 self.shared.stats.feed_monitors(session, &request);
                 request.is_tracked = session.tracker.tracks_reads();
                 match request.blocking() {
+                    Some(pop)
+                        if spec.is_write()
+                            && !pop.is_once()
+                            && self.shared.host.feature_level() >= STEPS_LEVEL =>
+                    {
+                        request.is_attempt = true;
+                        BatchStep::Command(request)
+                    }
                     Some(_) => BatchStep::Blocking(request),
                     None => BatchStep::Command(request),
                 }
