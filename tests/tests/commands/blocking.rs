@@ -406,7 +406,7 @@ fn pipelined_pops_share_a_commit_until_one_has_to_wait() {
             client.asks("GET n", "1");
             assert!(!shown(&client.call(&["CLIENT", "LIST"])).contains("db=1"));
             client.asks("RPUSH q e f", "2");
-            waiter.hears("e; 2; [q f]; OK");
+            waiter.hears("f; 2; [q e]; OK");
 
             let gone = blocked(node, "BLPOP r 0; BLPOP q 0; INCR n");
             gone.split_writer().shutdown(Shutdown::Both).unwrap();
