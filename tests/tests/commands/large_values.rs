@@ -41,8 +41,9 @@ fn crashes_a_snapshot_and_a_slot_move_leak_no_page() {
         write_round(&source[head], 2 * round);
         source[away].kill();
         let last = source[head].info_number("raft_applied_index");
-        write_round(&source[head], 2 * round + 1);
+        // The first purge keeps the absent member's entries, and only writes cause a second.
         until("the member needs a snapshot", || {
+            write_round(&source[head], 2 * round + 1);
             source[head].info_number("raft_purged_index") > last + 1
         });
         source[away].start();
