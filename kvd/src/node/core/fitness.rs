@@ -168,6 +168,7 @@ impl Core {
             if member.id == self.id {
                 observed.report = Some(self.fitness());
                 observed.lag_ms = self.lag_ms();
+                observed.has_backlog = status.committed > self.machine.progress().current().index;
                 observed.hang = self.vitals.hang();
             } else {
                 let last = self.board.report_of(member.id, Duration::MAX);

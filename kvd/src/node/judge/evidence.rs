@@ -28,6 +28,8 @@ pub(in crate::node) struct Observed {
     pub(in crate::node) is_silent: bool,
     /// The longer of the lag that it reports and the lag that the observer finds.
     pub(in crate::node) lag_ms: u64,
+    /// For the observer itself: it knows of committed entries that it has not applied.
+    pub(in crate::node) has_backlog: bool,
     /// A member of release 0.5.0 reports this separately.
     pub(in crate::node) hang: Option<Hang>,
     pub(in crate::node) is_short_of_space: bool,

@@ -131,7 +131,9 @@ pub(super) fn next_move(
         return move_if(Reason::Isolated, &|_| may_abdicate);
     }
     let is_new = report.leads > Some(report.progress.as_ref()?.applied_term);
-    if is_new && own.lag_ms >= CURRENT_LAG_MAX_MS {
+    // Lag also grows during an election, when no member learns of commits. Without a backlog the
+    // leader waits only for its first commit, and so would each successor.
+    if is_new && own.has_backlog && own.lag_ms >= CURRENT_LAG_MAX_MS {
         return move_if(Reason::Behind, &|id| {
             evidence.report(id).is_some() && evidence.members[&id].lag_ms <= own.lag_ms / 4
         });

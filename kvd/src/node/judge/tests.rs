@@ -95,6 +95,16 @@ fn leadership_comes_to_rest_whatever_the_members_speeds_and_priorities() {
 }
 
 #[test]
+fn a_new_leader_hands_over_for_a_backlog_but_not_for_the_lag_of_a_long_election() {
+    let mut evidence = cluster(5);
+    report(&mut evidence, 0).leads = Some(2);
+    fall_behind(&mut evidence, 0);
+    assert_eq!(reason(&evidence), None);
+    member(&mut evidence, 0).has_backlog = true;
+    assert_eq!(reason(&evidence), Some(Reason::Behind));
+}
+
+#[test]
 fn trials_back_off_until_one_helps() {
     let mut evidence = cluster(3);
     progress(&mut evidence, 0).delays.commit = steady(500);
