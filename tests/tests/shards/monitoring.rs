@@ -76,7 +76,11 @@ fn a_move_that_cannot_end_is_shown() {
 }
 
 /// A running `kvd dev`, stopped when it is dropped.
-struct Dev(Child);
+struct Dev {
+    child: Child,
+    /// What it printed before it was ready.
+    output: String,
+}
 
 impl Dev {
     /// Returns once it has printed `ready`.
@@ -98,18 +102,26 @@ impl Dev {
             .args([format!("--port={port}"), format!("--raft-port={raft_port}")])
             .stdout(Stdio::piped())
             .spawn();
-        let mut dev = Dev(child.unwrap());
-        let mut lines = BufReader::new(dev.0.stdout.as_mut().unwrap()).lines();
-        assert!(lines.any(|line| line.unwrap().contains(ready)), "{ready}");
+        let mut dev = Dev {
+            child: child.unwrap(),
+            output: String::new(),
+        };
+        let mut stdout = BufReader::new(dev.child.stdout.as_mut().unwrap());
+        while !dev.output.contains(ready) {
+            let bytes = stdout.read_line(&mut dev.output).unwrap();
+            assert!(bytes > 0, "no '{ready}' in:\n{}", dev.output);
+        }
         dev
     }
 }
 
 impl Drop for Dev {
     fn drop(&mut self) {
-        // It may have exited already.
-        let _ = kill_process(Pid::from_child(&self.0), Signal::TERM);
-        self.0.wait().unwrap();
+        if self.child.try_wait().unwrap().is_none() {
+            // It may exit in the meantime.
+            let _ = kill_process(Pid::from_child(&self.child), Signal::TERM);
+        }
+        self.child.wait().unwrap();
     }
 }
 
@@ -193,6 +205,41 @@ fn dev_grows_its_cluster_into_shards_and_keeps_them_as_they_are() {
         std::fs::remove_dir_all(temp.path().join(node)).unwrap();
     }
     Dev::start(temp.path(), ports, "", "connect to the 2 shards");
+}
+
+#[test]
+fn dev_says_which_flags_an_existing_directory_overrides() {
+    let _shared = shared();
+    let temp = tempfile::tempdir().unwrap();
+    let ports = [free_ports(2), free_ports(2)];
+    let check = |directory: &str, flags: &str, overrides: &[&str]| {
+        let mut dev = Dev::start(&temp.path().join(directory), ports, flags, "Ctrl-C");
+        let output = &dev.output;
+        let count = output.matches("the existing directory").count();
+        assert_eq!(count, overrides.len(), "{output}");
+        for part in overrides {
+            says(output, &format!("overrides {part}"));
+        }
+        let has_advice = output.contains("for a new cluster, stop this one");
+        assert_eq!(has_advice, !overrides.is_empty(), "{output}");
+        kill_process(Pid::from_child(&dev.child), Signal::TERM).unwrap();
+        assert_eq!(dev.child.wait().unwrap().code(), Some(exit::OK));
+    };
+
+    // Neither a new directory nor a restart with the same flags gets a notice.
+    for _ in 0..2 {
+        check("shards", "--shards=2 --nodes=1 --backend=fjall", &[]);
+    }
+    let defaults = [
+        "the default --shards 1 with 2",
+        "the default --nodes 3 with 1",
+        "the default --backend redb with fjall",
+    ];
+    check("shards", "", &defaults);
+
+    check("cluster", "--nodes=2", &[]);
+    let members = "--nodes 1: its cluster keeps 2 members";
+    check("cluster", "--nodes=1", &[members]);
 }
 
 #[test]

@@ -2,6 +2,7 @@
 //! own, and its log lines are prefixed with its name.
 
 mod layout;
+mod overrides;
 
 use std::collections::BTreeMap;
 use std::io::{BufRead as _, BufReader};
@@ -133,6 +134,8 @@ pub(crate) fn run(flags: &DevFlags) -> Result<(), Failed> {
 async fn serve(flags: &DevFlags, out: &Arc<LineQueue>) -> Result<(), Failed> {
     let layout = Layout::choose(flags.parent(), flags.shards, flags.nodes)?;
     let nodes = nodes_of(flags, layout)?;
+    let requested = Layout::for_new_directory(flags.shards, flags.nodes);
+    let notice = overrides::notice(flags.parent(), requested, layout, flags.backend.as_deref());
     layout.record_start(flags.parent())?;
     let mut stop_signals = StopSignals::new()?;
     let (mut children, mut restarts) = (BTreeMap::new(), BTreeMap::new());
@@ -170,6 +173,10 @@ async fn serve(flags: &DevFlags, out: &Arc<LineQueue>) -> Result<(), Failed> {
             }
         }
     };
+    // Printed earlier, the notice would scroll away behind the nodes' logs. It may explain a failure.
+    for line in notice {
+        print_line!(out, "dev   | {line}");
+    }
     let entrance = formed.inspect_err(|_| stop(&mut children))?;
     print_ports(layout, &nodes, entrance, out);
     for Node {

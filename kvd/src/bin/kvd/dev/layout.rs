@@ -18,6 +18,14 @@ pub(super) struct Layout {
 }
 
 impl Layout {
+    /// The flags, completed with their defaults.
+    pub(super) fn for_new_directory(shards: Option<u16>, nodes: Option<u16>) -> Self {
+        Layout {
+            shards: shards.unwrap_or(1),
+            nodes: nodes.unwrap_or(3),
+        }
+    }
+
     /// The flags, completed from the directory. Shards can be added, but none left out or regrouped.
     pub(super) fn choose(
         parent: &Path,
@@ -26,10 +34,7 @@ impl Layout {
     ) -> Result<Self, Failed> {
         let before = Layout::read(parent);
         let default = before.filter(|it| it.shards > 1);
-        let default = default.unwrap_or(Layout {
-            shards: 1,
-            nodes: 3,
-        });
+        let default = default.unwrap_or(Layout::for_new_directory(None, None));
         let layout = Layout {
             shards: shards.unwrap_or(default.shards),
             nodes: nodes.unwrap_or(default.nodes),
@@ -57,7 +62,7 @@ impl Layout {
     }
 
     /// Without the file, the nodes are one cluster.
-    fn read(parent: &Path) -> Option<Self> {
+    pub(super) fn read(parent: &Path) -> Option<Self> {
         let exists = |n: &u16| DataDir::exists(&node_directory(parent, *n));
         let nodes = (0..9).rfind(exists).map(|last| last + 1);
         Layout::recorded(parent).or(nodes.map(|nodes| Layout { shards: 1, nodes }))
@@ -99,6 +104,6 @@ impl Layout {
     }
 }
 
-fn node_directory(parent: &Path, number: u16) -> PathBuf {
+pub(super) fn node_directory(parent: &Path, number: u16) -> PathBuf {
     parent.join(format!("node{number}"))
 }
