@@ -44,7 +44,7 @@ use self::systems::Kind;
 struct Args {
     /// Rows and sets of rows: table, capacity, keys, larger, replicated, zones, commits,
     /// operations, shards, costs, cliffs, values, more, sustained, tails, commands, scripts, sizes,
-    /// queues, all
+    /// queues, engines, plugin, all
     #[arg(long, value_delimiter = ',', default_value = "table")]
     rows: Vec<String>,
     /// In costs, cliffs and values, measure only the commands that begin with one of these
@@ -71,7 +71,8 @@ struct Args {
     /// Duration of a round of pipelined writes, in seconds; other writes take 0.6 of it, reads half
     #[arg(long, default_value_t = 2.5, value_parser = seconds)]
     seconds: f64,
-    /// Duration of a round in the sustained rows, and of all rounds of keys-set, in seconds
+    /// Duration of a round in the sustained rows, of all rounds of keys-set, and of an engine's
+    /// load, in seconds
     #[arg(long, default_value_t = 60.0, value_parser = seconds)]
     long: f64,
     /// Duration of a measurement in the tails rows, in seconds

@@ -8,6 +8,7 @@ pub(crate) mod pace;
 pub(crate) mod packets;
 pub(crate) mod pipeline;
 mod redis_benchmark;
+pub(crate) mod tolerant;
 pub(crate) mod workers;
 
 use anyhow::{Context as _, Result};

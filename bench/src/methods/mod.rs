@@ -6,6 +6,7 @@ pub(crate) mod costs;
 pub(crate) mod distant;
 pub(crate) mod documents;
 pub(crate) mod engine_share;
+pub(crate) mod engines;
 pub(crate) mod heavy;
 pub(crate) mod import;
 pub(crate) mod large_reply;

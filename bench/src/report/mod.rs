@@ -3,6 +3,7 @@
 pub(crate) mod costs;
 pub(crate) mod curves;
 mod distant;
+pub(crate) mod engines;
 pub(crate) mod ratios;
 pub(crate) mod table;
 
@@ -56,6 +57,9 @@ pub(crate) struct Outcome {
     /// The CPU time of each form, in the rows that measure single commands.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub costs: Vec<costs::FormCost>,
+    /// The engine's figures, in the rows that compare engines.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub engine: Option<engines::EngineFigures>,
     /// Further findings, as text.
     pub notes: Vec<String>,
     /// The time of the measurement, formatted as [`Report::date`].
@@ -81,6 +85,7 @@ impl Outcome {
             sides,
             columns: BTreeMap::new(),
             costs: Vec::new(),
+            engine: None,
             notes: Vec::new(),
             date: String::new(),
         }

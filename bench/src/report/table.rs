@@ -1,6 +1,6 @@
 //! The report as text: tables in Markdown.
 
-use super::{Outcome, Report, costs, distant};
+use super::{Outcome, Report, costs, distant, engines};
 use crate::methods::distant::Distant;
 use crate::rows::{self, Goal, Method};
 
@@ -43,14 +43,16 @@ pub(crate) fn text(report: &Report) -> String {
     }
     parts.extend(distant::tables(report));
     parts.push(costs::table(report));
+    parts.push(engines::table(&report.outcomes));
     parts.extend([each(notes), against_peer(report), summary(report)]);
     parts.retain(|part| !part.is_empty());
     parts.join("\n")
 }
 
-/// All lines about one row, without headers.
+/// All lines about one row. Only an engine's table has a header.
 pub(crate) fn row_text(outcome: &Outcome) -> String {
-    result(outcome) + &details(outcome) + &costs::lines(outcome) + &notes(outcome)
+    let engine = engines::table(std::slice::from_ref(outcome));
+    result(outcome) + &details(outcome) + &costs::lines(outcome) + &engine + &notes(outcome)
 }
 
 pub(super) fn line(outcome: &Outcome, cells: &[String]) -> String {

@@ -5,6 +5,7 @@ mod costs;
 mod data_types;
 mod distant;
 mod documents;
+mod engines;
 mod shards;
 mod strings;
 mod table;
@@ -38,6 +39,8 @@ pub(crate) const SETS: &[(&str, &[Row])] = &[
     ("keys", capacity::KEYS),
     ("larger", capacity::LARGER),
     ("cold", capacity::COLD),
+    ("engines", engines::SHIPPED),
+    ("plugin", engines::PLUGIN),
     ("replicated", strings::REPLICATED),
     ("zones", ZONES),
     ("commits", COMMITS),
@@ -105,6 +108,8 @@ pub(crate) enum Method {
     LargeReply,
     /// This many nodes whose reads wait for the disk, beside Kvrocks.
     Cold(u8, &'static str),
+    /// This many nodes under writes that exceed their budget, for the table of engines.
+    Engine(u8, Option<&'static str>),
     /// Three distant members, beside the control and etcd.
     Distant(Distant),
     /// A light client's latency beside this load.
@@ -280,7 +285,7 @@ impl Method {
     pub(crate) fn engine(&self) -> Option<&'static str> {
         match *self {
             Method::Rates(rates) => rates.ours.0.engine,
-            Method::Tail(engine) => engine,
+            Method::Tail(engine) | Method::Engine(_, engine) => engine,
             Method::EngineShare(engine)
             | Method::Queue(engine)
             | Method::Larger(engine)
@@ -363,6 +368,8 @@ mod tests {
         assert_eq!(ids(&["set-c1", "ready"]).unwrap(), ["ready", "set-c1"]);
         assert_eq!(ids(&["tail", "tail"]).unwrap(), ["tail"]);
         assert_eq!(ids(&["tails"]).unwrap(), ["tail", "tail-fjall"]);
+        assert_eq!(ids(&["engine"]).unwrap(), ["engine"]);
+        assert!(!ids(&["engines"]).unwrap().contains(&"engine"));
         assert_eq!(ids(&["all"]).unwrap().len(), all().count());
         assert_eq!(ids(&["set-c1", "set-c2"]), None);
         let table = ids(&["table"]).unwrap();

@@ -186,6 +186,13 @@ impl Node {
         self.dir.with_extension("log")
     }
 
+    /// How many lines of its log contain `text`.
+    pub(crate) fn count_log_lines(&self, text: &str) -> Result<usize> {
+        let log = fs::read(self.log())?;
+        let log = String::from_utf8_lossy(&log);
+        Ok(log.lines().filter(|line| line.contains(text)).count())
+    }
+
     /// Waits until it answers PING.
     pub(crate) fn ready(&mut self) -> Result<()> {
         self.answers(&["PING"])
