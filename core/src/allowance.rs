@@ -65,12 +65,21 @@ fn thread_bytes() -> i64 {
 enum Phase {
     Off,
     Running,
-    FromTable,
     Stopped,
+}
+
+/// Whether a read may call the engine.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum EngineAccess {
+    Allowed,
+    Forbidden,
+    /// It is forbidden, and the read has needed it.
+    Refused,
 }
 
 thread_local! {
     static PHASE: Cell<Phase> = const { Cell::new(Phase::Off) };
+    static ENGINE_ACCESS: Cell<EngineAccess> = const { Cell::new(EngineAccess::Allowed) };
     /// The part of [`thread_bytes`] that is not the read's.
     static OTHER_BYTES: Cell<i64> = const { Cell::new(0) };
     static PEAK_BYTES: Cell<usize> = const { Cell::new(0) };
@@ -125,24 +134,38 @@ pub(crate) fn as_trial(read: impl FnOnce()) {
 
 /// Whether this thread may wait for the engine.
 pub(crate) fn may_wait() -> bool {
-    matches!(PHASE.get(), Phase::Off | Phase::Running)
+    ENGINE_ACCESS.get() == EngineAccess::Allowed && PHASE.get() != Phase::Stopped
 }
 
 /// Runs a read that is stopped at its first miss in the table.
 pub fn from_table<T>(read: impl FnOnce() -> T) -> Result<T, Stopped> {
-    let _ending = Ending;
-    PHASE.set(Phase::FromTable);
+    struct Restore(EngineAccess);
+
+    impl Drop for Restore {
+        fn drop(&mut self) {
+            ENGINE_ACCESS.set(self.0);
+        }
+    }
+
+    let _restore = Restore(ENGINE_ACCESS.replace(EngineAccess::Forbidden));
     let result = read();
-    (PHASE.get() == Phase::FromTable)
-        .then_some(result)
-        .ok_or(Stopped)
+    if ENGINE_ACCESS.get() == EngineAccess::Refused {
+        return Err(Stopped);
+    }
+    Ok(result)
 }
 
-/// Fails if the read has been stopped, or may not go to the engine and `is_miss`.
-pub(crate) fn may_miss(is_miss: impl FnOnce() -> bool) -> Result<(), Stopped> {
-    if PHASE.get() == Phase::FromTable && is_miss() {
-        PHASE.set(Phase::Stopped);
+/// Stops the read unless it may call the engine.
+pub(crate) fn enter_engine() -> Result<(), Stopped> {
+    if ENGINE_ACCESS.get() != EngineAccess::Allowed {
+        ENGINE_ACCESS.set(EngineAccess::Refused);
+        return Err(Stopped);
     }
+    check_running()
+}
+
+/// Fails if the read has been stopped for its memory.
+pub(crate) fn check_running() -> Result<(), Stopped> {
     (PHASE.get() != Phase::Stopped).then_some(()).ok_or(Stopped)
 }
 
@@ -155,7 +178,7 @@ pub(crate) fn is_on() -> bool {
 #[inline]
 pub fn reserve(bytes: usize) -> Result<(), Stopped> {
     match PHASE.get() {
-        Phase::Off | Phase::FromTable => Ok(()),
+        Phase::Off => Ok(()),
         Phase::Running => ask(bytes),
         Phase::Stopped => Err(Stopped),
     }

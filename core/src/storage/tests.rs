@@ -457,7 +457,7 @@ fn a_store_reads_as_if_nothing_waited(caps: Caps, at_length: bool, steps: &[Step
     let mut views: Vec<(ReadView, Mark, Model)> = Vec::new();
     let open = |store: &Store| match at_length {
         true => store.read_at_length().unwrap(),
-        false => store.read().unwrap(),
+        false => store.read_lazily().unwrap(),
     };
     for step in steps {
         // These steps would deadlock on this thread's open views.
@@ -554,14 +554,14 @@ fn read_is_consistent_when_a_flush_overtakes_its_snapshot() {
     };
     assert!(engine.viewed.set(Box::new(overtake)).is_ok());
     let view = store.read().unwrap();
-    assert_eq!(view.mark(), &mark(3));
-    for key in [b"a", b"b"] {
-        assert_eq!(value(&view, key).as_deref(), Some(&b"3"[..]));
-    }
+    assert_eq!(store.engine().mark().unwrap(), mark(3));
+    assert_eq!(view.mark(), &mark(2));
+    assert_eq!(value(&view, b"a").as_deref(), Some(&b"2"[..]));
+    assert_eq!(value(&view, b"b").as_deref(), Some(&b"1"[..]));
 }
 
-/// A read that starts after the engine's `replace` but before the table is reset sees only the new
-/// contents, despite cached old values. Older views keep the old contents.
+/// A read that starts after the engine's `replace` but before the table is reset sees only the old
+/// contents, also where it misses the table.
 #[test]
 fn a_read_never_mixes_replaced_and_new_contents() {
     let caps = Caps::DURABLE.with(Caps::VIEW);
@@ -576,9 +576,10 @@ fn a_read_never_mixes_replaced_and_new_contents() {
     let own = looked.clone();
     let look = move || {
         let view = readers.upgrade().unwrap().read().unwrap();
-        assert_eq!(view.mark(), &mark(7));
-        assert_eq!(value(&view, b"a").as_deref(), Some(&b"new"[..]));
-        assert_eq!(value(&view, b"b").as_deref(), Some(&b"new"[..]));
+        assert_eq!(view.mark(), &mark(1));
+        let old = ["a", "b"].map(|key| (key.into(), b"old".to_vec()));
+        assert_eq!(entries(&view), old);
+        assert_eq!(value(&view, b"a").as_deref(), Some(&b"old"[..]));
         own.store(true, Ordering::Relaxed);
     };
     assert!(engine.replaced.set(Box::new(look)).is_ok());

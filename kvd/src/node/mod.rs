@@ -239,11 +239,13 @@ impl Node {
         heard
     }
 
-    /// Whether a point read may run on an I/O thread.
+    /// Whether an I/O thread may read the engine now. It may always read the table.
     pub fn reads_are_fast(&self) -> bool {
         self.lifecycle.core().is_some_and(|core| {
             let store = core.machine.store();
-            store.engine().caps().contains(Caps::FAST_READ) && core.vitals.hang().is_none()
+            store.engine().caps().contains(Caps::FAST_READ)
+                && !core.machine.reads_may_wait()
+                && core.vitals.hang().is_none()
         })
     }
 

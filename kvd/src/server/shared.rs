@@ -109,7 +109,12 @@ impl Shared {
             node.metrics.clone(),
             logins.clone(),
             writer.clone(),
-            Views::new(host.clone(), routing.clone(), admission.clone()),
+            Views::new(
+                host.clone(),
+                routing.clone(),
+                admission.clone(),
+                env.workers.clone(),
+            ),
             executor.into(),
         );
         let cut_off = Arc::new(CutOff::new(

@@ -21,8 +21,7 @@ const STEP_BYTES_MAX: usize = 256 << 10;
 
 /// A state of the store that can pin what it reads.
 pub(super) trait Pinning: Read + Sync {
-    /// `None` if it has no table.
-    fn snapshot(&self) -> Option<&Snapshot>;
+    fn snapshot(&self) -> &Snapshot;
 
     fn get_pinning(
         &self,
@@ -34,7 +33,7 @@ pub(super) trait Pinning: Read + Sync {
 
 pub struct FetchingRead<'a> {
     state: &'a dyn Pinning,
-    fetched: RefCell<Option<Fetched>>,
+    fetched: RefCell<Fetched>,
     gets_left: Cell<usize>,
     /// Only the engine's caches keep the rows of a scan, and a command's scan has no limit.
     may_scan: bool,
@@ -47,10 +46,7 @@ impl<'a> FetchingRead<'a> {
 
     fn of(state: &'a dyn Pinning, may_scan: bool) -> Self {
         FetchingRead {
-            fetched: state
-                .snapshot()
-                .map(|it| Fetched::new(it.table.clone()))
-                .into(),
+            fetched: Fetched::new(state.snapshot().table.clone()).into(),
             state,
             gets_left: usize::MAX.into(),
             may_scan,
@@ -65,10 +61,10 @@ impl<'a> FetchingRead<'a> {
 
     /// Whether further misses are only cached as those of any reader.
     pub fn is_full(&self) -> bool {
-        self.fetched.borrow().as_ref().is_some_and(Fetched::is_full)
+        self.fetched.borrow().is_full()
     }
 
-    pub fn finish(self) -> Option<Fetched> {
+    pub fn finish(self) -> Fetched {
         self.fetched.into_inner()
     }
 }
@@ -78,7 +74,7 @@ impl Read for FetchingRead<'_> {
         self.gets_left
             .set(self.gets_left.get().checked_sub(1).ok_or(Stopped)?);
         self.state
-            .get_pinning(key, self.fetched.borrow_mut().as_mut(), out)
+            .get_pinning(key, Some(&mut self.fetched.borrow_mut()), out)
     }
 
     fn scan(&self, range: Range<'_>, out: &mut dyn FnMut(&[u8], &[u8]) -> Flow) -> Result<()> {
@@ -149,10 +145,7 @@ impl Read for StepRead<'_> {
 
 /// A thread costs more than most steps, so only a step that misses the table gets one.
 pub(super) fn read_ahead(state: &dyn Pinning, count: usize, step: AheadStep<'_>) -> Vec<Fetched> {
-    let is_in_table = |key: Option<&[u8]>| {
-        key.zip(state.snapshot())
-            .is_some_and(|(key, it)| it.knows(key))
-    };
+    let is_in_table = |key: Option<&[u8]>| key.is_some_and(|key| state.snapshot().knows(key));
     let misses = |n: &usize| StepRead::run(state, &is_in_table, step, *n);
     let missed: Vec<usize> = (0..count).filter(misses).collect();
     let (Some(threads), Some(permit)) = (threads::lent(), ThreadPermit::up_to(missed.len())) else {
@@ -167,7 +160,7 @@ pub(super) fn read_ahead(state: &dyn Pinning, count: usize, step: AheadStep<'_>)
             for &n in missed[from..to].iter().take_while(|_| !read.is_full()) {
                 read.bounded(|| _ = StepRead::run(&read, &|_| true, step, n));
             }
-            fetched.locked().extend(read.finish());
+            fetched.locked().push(read.finish());
         });
     });
     std::mem::take(&mut fetched.locked())

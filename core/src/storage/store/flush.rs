@@ -149,6 +149,11 @@ impl Store {
         batch: &[Op<'_>],
         mark: &Mark,
     ) -> Result<()> {
+        // Readers that begin from now on can use the engine's state before or after this write.
+        let fallback = std::mem::take(&mut self.shared.lock().fallback);
+        if let Err(shared) = Arc::try_unwrap(fallback) {
+            shared.capture(&*self.engine);
+        }
         before_images::write_under(readers, &*self.engine, batch, || {
             self.write_to_engine(batch, mark)
         })
@@ -263,6 +268,10 @@ impl Store {
             while !state.readers.is_empty() {
                 state = self.shared.wait(state);
             }
+        } else {
+            // Readers get the old contents until the table is empty.
+            let fallback = self.shared.lock().fallback.clone();
+            fallback.capture(&*self.engine);
         }
         crash_point!("engine_replace_before");
         let replaced = self.engine.replace(feed, mark);
@@ -271,9 +280,11 @@ impl Store {
         if replaced.is_ok() {
             *self.filters.locked() = Filters::default();
             let mut writer = self.shared.writer();
-            before = Some(writer.restart(mark.clone()));
+            let old_writer = writer.restart(mark.clone());
             writer.trim(0);
-            self.shared.publish(&writer);
+            let mut state = self.shared.lock();
+            before = Some((old_writer, std::mem::take(&mut state.fallback)));
+            self.shared.publish_in(state, &writer);
         }
         self.shared.lock().replacing = false;
         self.shared.changed.notify_all();

@@ -7,6 +7,7 @@
 mod apply;
 mod fetch;
 mod flush;
+mod lazy_view;
 mod pins;
 mod read;
 mod writer;
@@ -16,6 +17,7 @@ use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard};
 
 pub use self::fetch::FetchingRead;
+use self::lazy_view::FallbackView;
 use self::pins::Readers;
 pub use self::read::{Latest, ReadView};
 use self::writer::Writer;
@@ -66,6 +68,10 @@ struct State {
     readers: BTreeMap<u64, Readers>,
     /// The engine's contents are being replaced: an engine without views has no readers meanwhile.
     replacing: bool,
+    /// The threads that wait for [`Shared::changed`].
+    waiters: usize,
+    /// For the next readers of an engine with views.
+    fallback: Arc<FallbackView>,
 }
 
 /// A store's backlog and memory at one moment.
@@ -91,8 +97,18 @@ impl Shared {
         self.state.locked()
     }
 
-    fn wait<'t>(&self, state: MutexGuard<'t, State>) -> MutexGuard<'t, State> {
-        self.changed.wait(state).expect("no panic while held")
+    fn wait<'t>(&self, mut state: MutexGuard<'t, State>) -> MutexGuard<'t, State> {
+        state.waiters += 1;
+        let mut state = self.changed.wait(state).expect("no panic while held");
+        state.waiters -= 1;
+        state
+    }
+
+    /// Wakes the waiting threads. A notification is a system call even if there is none.
+    fn notify(&self, state: &State) {
+        if state.waiters > 0 {
+            self.changed.notify_all();
+        }
     }
 
     fn writer(&self) -> MutexGuard<'_, Writer> {
@@ -127,6 +143,8 @@ impl Store {
             current: writer.current.clone(),
             readers: BTreeMap::new(),
             replacing: false,
+            waiters: 0,
+            fallback: Arc::default(),
         };
         let deltas = Arc::new(DeltaEngine::new(engine));
         Store {
@@ -146,7 +164,8 @@ impl Store {
         }
     }
 
-    /// Enables a read cache of at most `bytes_max`; 0 disables it. A volatile engine gets none.
+    /// Enables a read cache of at most `bytes_max`; 0 disables it. A volatile engine with
+    /// `FAST_READ` gets none.
     #[must_use]
     pub fn with_cache(self, bytes_max: usize) -> Self {
         self.set_budget(Budget::for_cache(bytes_max));

@@ -108,7 +108,7 @@ impl Pin {
         let readers = readers.expect("this one is among them");
         readers.short -= 1;
         readers.long += 1;
-        self.shared.changed.notify_all();
+        self.shared.notify(&state);
     }
 
     /// Begins a step, which reads `engine` in the reader's pinned state.
@@ -135,7 +135,7 @@ impl Drop for Pin {
         if readers.short + readers.long + readers.optional == 0 {
             gone = state.readers.remove(&self.number);
         }
-        self.shared.changed.notify_all();
+        self.shared.notify(&state);
         drop(state);
         // Freeing before-images is slow, so it happens outside the lock.
         drop(gone);

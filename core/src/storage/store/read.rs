@@ -4,6 +4,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, MutexGuard};
 
 use super::fetch::{self, Pinning};
+use super::lazy_view::LazyView;
 use super::pins::{Kind, Pin};
 use super::{Shared, State, Store};
 use crate::allowance::{self, Stopped};
@@ -12,8 +13,7 @@ use crate::storage::overlap::Overlapped;
 use crate::storage::snapshot::Snapshot;
 use crate::storage::table::Fetched;
 use crate::storage::{
-    AheadStep, Engine, EngineView, Error, ErrorKind, Flow, Mark, Range, Read, Result, SharedValue,
-    ShortKey,
+    AheadStep, Engine, Error, ErrorKind, Flow, Mark, Range, Read, Result, SharedValue, ShortKey,
 };
 
 /// The versions that a reader may evict to make room.
@@ -29,23 +29,25 @@ impl Store {
     ///
     /// The engine's own failure.
     pub fn read(&self) -> Result<ReadView> {
+        let read = self.read_lazily()?;
+        if let Source::View(view) = &read.source {
+            view.open(&*self.engine)?;
+        }
+        Ok(read)
+    }
+
+    /// As [`Self::read`], but the engine is not called before a miss in the table.
+    #[doc(hidden)]
+    pub fn read_lazily(&self) -> Result<ReadView> {
         if self.views_block_stores() {
             return self.read_pinned(Kind::Short);
         }
-        // Take the snapshot first, so that the view is at or after the snapshot's flushed batch.
-        let snapshot = self.marked(&self.shared.lock())?;
-        let view = self.engine.view()?;
-        let is_newer = match snapshot.lease.flushed == snapshot.sequence() {
-            true => view.mark() != snapshot.marked(),
-            false => view.mark().index > snapshot.marked().index,
-        };
+        let state = self.shared.lock();
         Ok(ReadView {
             shared: self.shared.clone(),
             engine: self.engine.clone(),
-            source: match is_newer {
-                true => Source::Newer(view),
-                false => Source::View(snapshot, view),
-            },
+            snapshot: self.marked(&state)?,
+            source: Source::View(LazyView::new(state.fallback.clone())),
         })
     }
 
@@ -67,7 +69,7 @@ impl Store {
     #[doc(hidden)]
     pub fn try_read(&self) -> Result<ReadView> {
         if !self.views_block_stores() {
-            return self.read();
+            return self.read_lazily();
         }
         let state = Some(self.shared.lock()).filter(|state| !state.replacing);
         self.pin(state.ok_or(Stopped)?, Kind::Optional)
@@ -97,7 +99,8 @@ impl Store {
         Ok(ReadView {
             shared: self.shared.clone(),
             engine: self.engine.clone(),
-            source: Source::Pinned { snapshot, pin },
+            snapshot,
+            source: Source::Pinned(pin),
         })
     }
 
@@ -127,14 +130,14 @@ impl Shared {
         Ok(found)
     }
 
-    /// Reads `key` in `snapshot`, and caches what comes from `engine`.
+    /// Reads `key` in `snapshot`, and caches what comes from `read_engine`, also an absence.
     fn get_through(
         &self,
         snapshot: &Snapshot,
-        engine: &dyn Read,
         key: &[u8],
         mut fetched: Option<&mut Fetched>,
         out: &mut dyn FnMut(&[u8]),
+        read_engine: impl FnOnce(&mut dyn FnMut(&[u8])) -> Result<bool>,
     ) -> Result<bool> {
         let (table, hash) = (&snapshot.table, snapshot.table.hash(key));
         if let Some(version) = table.get(hash, key, snapshot.sequence()) {
@@ -150,11 +153,11 @@ impl Shared {
                 .is_some_and(|it| it.add(hash, key, value, flushed))
             {
                 is_full = table.needs_trim();
-            } else if let Some(value) = value {
+            } else {
                 is_full = table.cache(hash, key, value, flushed);
             }
         };
-        let found = self.get(engine, key, &mut |value| {
+        let found = read_engine(&mut |value| {
             offer(Some(value));
             out(value);
         })?;
@@ -175,8 +178,8 @@ pub struct Latest<'a> {
 }
 
 impl Pinning for Latest<'_> {
-    fn snapshot(&self) -> Option<&Snapshot> {
-        Some(&self.snapshot)
+    fn snapshot(&self) -> &Snapshot {
+        &self.snapshot
     }
 
     #[inline]
@@ -187,7 +190,9 @@ impl Pinning for Latest<'_> {
         out: &mut dyn FnMut(&[u8]),
     ) -> Result<bool> {
         let Store { engine, shared, .. } = self.store;
-        shared.get_through(&self.snapshot, &**engine, key, fetched, out)
+        shared.get_through(&self.snapshot, key, fetched, out, |out| {
+            shared.get(&**engine, key, out)
+        })
     }
 }
 
@@ -221,33 +226,27 @@ impl Read for Latest<'_> {
 /// A consistent read: owned, and free to move to another thread.
 pub struct ReadView {
     shared: Arc<Shared>,
+    snapshot: Arc<Snapshot>,
     source: Source,
     engine: Arc<dyn Engine>,
 }
 
+/// How a miss reads the engine.
 enum Source {
-    View(Arc<Snapshot>, Box<dyn EngineView>),
-    /// The engine overtook the snapshot, so its view is the whole state.
-    Newer(Box<dyn EngineView>),
-    Pinned {
-        snapshot: Arc<Snapshot>,
-        pin: Pin,
-    },
+    View(LazyView),
+    Pinned(Pin),
 }
 
 impl ReadView {
     /// The mark of the state that is read.
     pub fn mark(&self) -> &Mark {
-        match &self.source {
-            Source::View(snapshot, _) | Source::Pinned { snapshot, .. } => snapshot.marked(),
-            Source::Newer(view) => view.mark(),
-        }
+        self.snapshot.marked()
     }
 
     /// Stops blocking flushes at once, for a reader that may take long without reading much.
     #[doc(hidden)]
     pub fn become_long(&self) {
-        if let Source::Pinned { pin, .. } = &self.source {
+        if let Source::Pinned(pin) = &self.source {
             pin.become_long();
         }
     }
@@ -263,18 +262,15 @@ impl Read for ReadView {
     }
 
     fn prefetch(&self, keys: &mut dyn Iterator<Item = ShortKey>) {
-        if let Some(snapshot) = self.snapshot() {
-            snapshot.prefetch(keys);
-        }
+        self.snapshot.prefetch(keys);
     }
 
     fn share(&self, key: &[u8]) -> Option<SharedValue> {
-        match &self.source {
-            // A stopped read then calls `get`, which fails.
-            Source::View(snapshot, _) if allowance::reserve(0).is_ok() => snapshot.share(key),
-            // A pinned reader must count its reads, and the other has no table.
-            _ => None,
-        }
+        // A stopped read then calls `get`, which fails.
+        allowance::reserve(0).ok()?;
+        let value = self.snapshot.share(key)?;
+        self.count_get();
+        Some(value)
     }
 
     fn get(&self, key: &[u8], out: &mut dyn FnMut(&[u8])) -> Result<bool> {
@@ -285,10 +281,10 @@ impl Read for ReadView {
     }
 
     fn scan(&self, range: Range<'_>, out: &mut dyn FnMut(&[u8], &[u8]) -> Flow) -> Result<()> {
+        allowance::enter_engine()?;
         if !allowance::is_on() {
             return self.scan_unmetered(range, out);
         }
-        allowance::may_miss(|| true)?;
         allowance::excluding(|| {
             self.scan_unmetered(range, &mut |key, value| {
                 allowance::including(|| {
@@ -307,11 +303,8 @@ impl From<Stopped> for Error {
 }
 
 impl Pinning for ReadView {
-    fn snapshot(&self) -> Option<&Snapshot> {
-        match &self.source {
-            Source::View(snapshot, _) | Source::Pinned { snapshot, .. } => Some(snapshot),
-            Source::Newer(_) => None,
-        }
+    fn snapshot(&self) -> &Snapshot {
+        &self.snapshot
     }
 
     fn get_pinning(
@@ -320,7 +313,7 @@ impl Pinning for ReadView {
         fetched: Option<&mut Fetched>,
         out: &mut dyn FnMut(&[u8]),
     ) -> Result<bool> {
-        allowance::may_miss(|| !self.snapshot().is_some_and(|it| it.knows(key)))?;
+        allowance::check_running()?;
         let mut allowed = Ok(());
         let found = allowance::excluding(|| {
             self.get_unmetered(key, fetched, &mut |value| {
@@ -341,18 +334,23 @@ impl ReadView {
         fetched: Option<&mut Fetched>,
         out: &mut dyn FnMut(&[u8]),
     ) -> Result<bool> {
-        match &self.source {
-            Source::View(snapshot, view) => self
-                .shared
-                .get_through(snapshot, &**view, key, fetched, out),
-            Source::Newer(view) => view.get(key, out),
-            Source::Pinned { snapshot, pin } => {
-                if pin.gets.fetch_add(1, Ordering::Relaxed) == SHORT_GETS {
-                    pin.become_long();
-                }
-                let step = pin.step(&*self.engine)?;
-                self.shared.get_through(snapshot, &step, key, fetched, out)
+        self.count_get();
+        let shared = &self.shared;
+        shared.get_through(&self.snapshot, key, fetched, out, |out| {
+            allowance::enter_engine()?;
+            match &self.source {
+                Source::View(view) => shared.get(view.open(&*self.engine)?, key, out),
+                Source::Pinned(pin) => shared.get(&pin.step(&*self.engine)?, key, out),
             }
+        })
+    }
+
+    #[inline]
+    fn count_get(&self) {
+        if let Source::Pinned(pin) = &self.source
+            && pin.gets.fetch_add(1, Ordering::Relaxed) == SHORT_GETS
+        {
+            pin.become_long();
         }
     }
 
@@ -361,16 +359,17 @@ impl ReadView {
         range: Range<'_>,
         out: &mut dyn FnMut(&[u8], &[u8]) -> Flow,
     ) -> Result<()> {
-        let others_reads = &|| self.shared.engine_gets.load(Ordering::Relaxed);
-        let overlapped = |rows| Overlapped {
-            rows,
-            others_reads,
-            is_slow: self.engine.is_slow(),
-        };
-        let (snapshot, pin) = match &self.source {
-            Source::View(snapshot, view) => return snapshot.scan(&overlapped(&**view), range, out),
-            Source::Newer(view) => return overlapped(&**view).scan(range, out),
-            Source::Pinned { snapshot, pin } => (snapshot, pin),
+        let snapshot = &self.snapshot;
+        let pin = match &self.source {
+            Source::View(view) => {
+                let overlapped = Overlapped {
+                    rows: view.open(&*self.engine)?,
+                    others_reads: &|| self.shared.engine_gets.load(Ordering::Relaxed),
+                    is_slow: self.engine.is_slow(),
+                };
+                return snapshot.scan(&overlapped, range, out);
+            }
+            Source::Pinned(pin) => pin,
         };
         let mut edge: Option<Vec<u8>> = None;
         loop {

@@ -143,10 +143,10 @@ impl Writer {
         std::mem::replace(self, next)
     }
 
-    /// A volatile engine holds everything in memory already. One without views may block reads
-    /// during a write, and long readers need a before-image of each key. Neither gets large batches.
+    /// A volatile engine holds everything in memory already, so it needs no cache if its reads are fast.
+    /// Without views, long readers need a before-image of each key. Neither kind gets large batches.
     pub(super) fn set_budget(&mut self, mut budget: Budget) {
-        if !self.caps.contains(Caps::DURABLE) {
+        if !self.caps.contains(Caps::DURABLE) && self.caps.contains(Caps::FAST_READ) {
             budget.cache = 0;
         }
         if !self.caps.contains(Caps::DURABLE.with(Caps::VIEW)) {

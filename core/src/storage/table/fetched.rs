@@ -1,6 +1,6 @@
 //! Keeps what was fetched for a command in the table until the command has run.
 //!
-//! Unlike an ordinary miss it is always admitted, also if the key is absent or the value is large. It
+//! Unlike an ordinary miss it is always admitted, also if the cache is full or the value is large. It
 //! counts as cached, so other values make room for it.
 
 use std::sync::Arc;

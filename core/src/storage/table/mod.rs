@@ -19,6 +19,7 @@ use std::sync::{Mutex, MutexGuard};
 use hashbrown::HashTable;
 use hashbrown::hash_table::Entry;
 
+use crate::allowance;
 use crate::lock::Locked as _;
 
 pub use self::fetched::Fetched;
@@ -148,7 +149,9 @@ impl Table {
         });
         match found {
             Some(_) => shard.hits += 1,
-            None => shard.misses += 1,
+            None if allowance::may_wait() => shard.misses += 1,
+            // The read starts again on a worker, and counts there.
+            None => {}
         }
         found
     }
@@ -177,11 +180,11 @@ impl Table {
         shard.find(hash as u32, key, sequence).map(|found| f(found))
     }
 
-    /// Offers a value that was read from the engine when it held batch `flushed`. Returns whether
-    /// the cache needs a trim.
-    pub(super) fn cache(&self, hash: u64, key: &[u8], value: &[u8], flushed: u64) -> bool {
+    /// Offers what the engine had for `key` when it held batch `flushed`. Returns whether the
+    /// cache needs a trim.
+    pub(super) fn cache(&self, hash: u64, key: &[u8], value: Option<&[u8]>, flushed: u64) -> bool {
         let (hash, bytes_max) = (hash as u32, self.clean_bytes_max.load(Relaxed));
-        let bytes = key.len() + value.len();
+        let bytes = key.len() + value.map_or(0, <[u8]>::len);
         let has_room =
             || bytes <= ROOMY_CACHED_BYTES_MAX && self.clean_bytes() + bytes < bytes_max / 2;
         if bytes_max == 0 || bytes > CACHED_BYTES_MAX && !has_room() {
@@ -230,7 +233,7 @@ impl Table {
                         if !old.get().is_dirty() {
                             unclean += old.get().memory() as isize;
                         }
-                        (false, false)
+                        (false, old.get().is_cached_absence())
                     }
                     Entry::Vacant(_) => (false, change.is_new),
                 };

@@ -78,20 +78,22 @@ impl Version {
         }
     }
 
-    /// A value that the engine has held since the batch `sequence` or longer.
-    pub(super) fn cached(hash: u32, key: &[u8], value: &[u8], sequence: u64) -> Self {
-        Self::new(hash, key, value, sequence << FLAG_BITS)
-    }
-
-    /// The same, or the key's absence. It is not evicted before [`Self::unpin`].
-    pub(super) fn pinned(hash: u32, key: &[u8], value: Option<&[u8]>, sequence: u64) -> Self {
-        let flags = PINNED | if value.is_none() { TOMBSTONE } else { 0 };
+    /// A value or an absence that the engine has held since the batch `sequence` or longer.
+    pub(super) fn cached(hash: u32, key: &[u8], value: Option<&[u8]>, sequence: u64) -> Self {
+        let flags = if value.is_none() { TOMBSTONE } else { 0 };
         Self::new(
             hash,
             key,
             value.unwrap_or_default(),
             sequence << FLAG_BITS | flags,
         )
+    }
+
+    /// A cached version that is not evicted before [`Self::unpin`].
+    pub(super) fn pinned(hash: u32, key: &[u8], value: Option<&[u8]>, sequence: u64) -> Self {
+        let mut version = Self::cached(hash, key, value, sequence);
+        version.stamp |= PINNED;
+        version
     }
 
     pub(super) fn unpin(&mut self) {

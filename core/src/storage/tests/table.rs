@@ -281,3 +281,24 @@ fn concurrent_readers_see_one_state_under_a_small_budget() {
         });
     }
 }
+
+#[test]
+fn a_hit_calls_no_engine_and_a_refused_miss_is_not_counted() {
+    for caps in [Caps::DURABLE.with(Caps::VIEW), Caps::DURABLE, Caps::VIEW] {
+        let bench = Bench::new(caps, 1 << 20);
+        bench.write(0..10, Some(&VALUE));
+        bench.store.store_all().unwrap();
+        assert_eq!(bench.read(9..11), 1);
+        let no_view = || panic!("a view was opened");
+        assert!(bench.engine.viewed.set(Box::new(no_view)).is_ok());
+        let misses = bench.store.cache_counts().misses;
+        let reads = bench.engine_reads(|| {
+            let view = bench.store.read_lazily().unwrap();
+            let exists = |n| crate::allowance::from_table(|| view.get(&key_of(n), &mut |_| {}));
+            assert!(matches!(exists(9), Ok(Ok(true))));
+            assert!(matches!(exists(10), Ok(Ok(false))));
+            assert!(!matches!(exists(11), Ok(Ok(true) | Err(_))));
+        });
+        assert_eq!((reads, bench.store.cache_counts().misses), (0, misses));
+    }
+}

@@ -400,7 +400,7 @@ impl Barrier {
     }
 
     fn reading(&self, now_ms: u64) -> Result<Reading, Reply> {
-        let view = self.core.machine.store().read().map_err(|error| {
+        let view = self.core.machine.store().read_lazily().map_err(|error| {
             self.core.engine_failed(&error);
             Reply::error("ERR internal error")
         })?;

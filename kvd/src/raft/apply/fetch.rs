@@ -227,7 +227,7 @@ fn fetch_all<T>(
         .into_iter()
         .take_while(|_| !(basis.read.is_full() && store.engine().is_slow()));
     let keys = wanted.filter_map(|item| step(&basis, item)).collect();
-    Some((basis.read.finish()?, keys))
+    Some((basis.read.finish(), keys))
 }
 
 /// The attempts for blocked clients must keep their order, so a leader fetches for them only at commit.

@@ -188,6 +188,11 @@ impl StateMachine {
         Some(&self.inner.fetcher).filter(|fetcher| fetcher.is_needed())
     }
 
+    /// Whether a read of the engine may now wait for the disk.
+    pub(crate) fn reads_may_wait(&self) -> bool {
+        self.inner.fetcher.is_needed()
+    }
+
     /// Whether the engine keeps its contents over a restart. Otherwise snapshot files do.
     pub(crate) fn has_durable_engine(&self) -> bool {
         self.inner.store.engine().caps().contains(Caps::DURABLE)
@@ -475,7 +480,7 @@ impl StateMachine {
                 let since = Instant::now();
                 let job = ApplyJob::Apply { batch, since, done };
                 if bytes <= IN_PLACE_BYTES_MAX
-                    && fetcher.is_none()
+                    && !self.reads_may_wait()
                     && self.inner.in_place.load(Ordering::Relaxed)
                 {
                     self.inner.apply.run(job);

@@ -59,15 +59,15 @@ pub(super) async fn watch(
             Ok((reading, _)) => reading,
             Err(error) => return error.into_reply(),
         };
-        let is_inline =
-            keys.len() <= INLINE_READS_MAX && host.reads_are_fast() && reading.fetcher.is_none();
-        let look = move || {
-            let seen = modified(&reading, db, &keys);
-            (keys, seen)
-        };
-        let seen = if is_inline {
-            Some(look())
+        let seen = if keys.len() <= INLINE_READS_MAX
+            && let Some(seen) = views.inline(|| modified(&reading, db, &keys))
+        {
+            Some((keys, seen))
         } else {
+            let look = move || {
+                let seen = modified(&reading, db, &keys);
+                (keys, seen)
+            };
             env::blocking(&*env.workers, look).await
         };
         match seen {

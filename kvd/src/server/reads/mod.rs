@@ -22,7 +22,7 @@ use tokio::time::{Instant, sleep};
 pub(super) use self::claim::Claim;
 pub(super) use self::executor::ReadExecutor;
 use self::executor::{Obstacle, ReadOptions};
-pub(super) use self::views::{ReadAttempts, Views, failed};
+pub(super) use self::views::{InlineAccess, ReadAttempts, Views, failed};
 pub(super) use self::worker::SHORT_SCAN_KEYS_MAX;
 use self::worker::{LongCommands, WorkerGrant, class_of, spend_slice};
 use super::cursors::Cursors;
@@ -199,14 +199,13 @@ impl Reader {
             ..claim.ticket().clone()
         };
         loop {
-            let inline = cheap && self.host.reads_are_fast();
             let (reading, permit) = match self
                 .views
                 .checked(
                     session,
                     &mut attempts,
                     &requests,
-                    (!inline).then_some(ticket),
+                    (!cheap).then_some(ticket),
                 )
                 .await
             {
@@ -214,17 +213,13 @@ impl Reader {
                 Err(error) => return (requests, Err(error)),
             };
             let mut _fetched = Vec::new();
-            if let Some(fetcher) = &reading.fetcher {
-                if inline {
-                    cheap = false;
-                    continue;
-                }
-                if has_several_keys(&requests) {
-                    reading.become_long();
-                    let groups =
-                        [encode(&one_step(&requests), &Watched::new(), Division::Forbidden).0];
-                    _fetched = Box::pin(fetcher.for_client(&*self.env.workers, &groups)).await;
-                }
+            if let Some(fetcher) = &reading.fetcher
+                && !cheap
+                && has_several_keys(&requests)
+            {
+                reading.become_long();
+                let groups = [encode(&one_step(&requests), &Watched::new(), Division::Forbidden).0];
+                _fetched = Box::pin(fetcher.for_client(&*self.env.workers, &groups)).await;
             }
             let how = ReadOptions {
                 memory: claim.reservation(),
@@ -232,7 +227,7 @@ impl Reader {
                 seed: self.env.random.next(),
                 together,
                 protocol: session.protocol(),
-                may_block: !inline,
+                may_block: !cheap,
                 lists_misses: session.settings().notify_keyspace_events.has_misses(),
                 may_log: level == ReadLevel::Linearizable,
                 tracks_scripts: session.tracker.has_tracked_scripts(),
@@ -265,7 +260,12 @@ impl Reader {
                 }
                 outcome
             } else {
-                let outcome = self.executor.run(&reading, &requests, &watched, &how);
+                let run = || self.executor.run(&reading, &requests, &watched, &how);
+                let Some(outcome) = self.views.inline(run) else {
+                    attempts.keep_barrier();
+                    cheap = false;
+                    continue;
+                };
                 drop(reading);
                 outcome
             };

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use derive_new::new;
 use futures_util::FutureExt as _;
 use kvd_core::resp::Reply;
-use kvd_core::{keyspace, storage};
+use kvd_core::{allowance, keyspace, storage};
 
 use super::worker::WorkerGrant;
 use crate::admission::{Admission, Refused, Ticket, WorkClass};
@@ -31,7 +31,7 @@ pub(crate) struct ReadAttempts {
     #[new(default)]
     needs_tick: bool,
     #[new(value = "true")]
-    is_first: bool,
+    may_share_barrier: bool,
 }
 
 impl ReadAttempts {
@@ -42,6 +42,37 @@ impl ReadAttempts {
             met_due && self.level == ReadLevel::Linearizable && self.ticks < TICKS_MAX;
         self.needs_tick
     }
+
+    /// The attempt only moves to a worker, so the next one needs no new barrier.
+    pub(crate) fn keep_barrier(&mut self) {
+        self.may_share_barrier = true;
+    }
+}
+
+/// What an I/O thread may read without waiting. It holds until the next `await`.
+#[derive(Clone, Copy)]
+pub(crate) enum InlineAccess {
+    TableOnly,
+    TableAndEngine,
+}
+
+impl InlineAccess {
+    pub(crate) fn of(host: &dyn Host) -> Self {
+        if host.reads_are_fast() {
+            InlineAccess::TableAndEngine
+        } else {
+            InlineAccess::TableOnly
+        }
+    }
+
+    /// Runs `read` on this thread. `None` if it must start again on a worker.
+    #[inline]
+    pub(crate) fn attempt<T>(self, read: impl FnOnce() -> T) -> Option<T> {
+        match self {
+            InlineAccess::TableAndEngine => Some(read()),
+            InlineAccess::TableOnly => allowance::from_table(read).ok(),
+        }
+    }
 }
 
 /// Hands out the views for clients' reads.
@@ -50,6 +81,7 @@ pub(crate) struct Views {
     host: Arc<dyn Host>,
     routing: Arc<Routing>,
     pub(in crate::server) admission: Arc<Admission>,
+    workers: Arc<dyn Workers>,
 }
 
 impl Views {
@@ -71,7 +103,8 @@ impl Views {
             Box::pin(self.host.ensure(Condition::TimeAdvanced)).await?;
         }
         // A repeated attempt needs a newer view, and must notice the loss of the quorum.
-        let may_share = std::mem::take(&mut attempts.is_first) && level == ReadLevel::Linearizable;
+        let may_share =
+            std::mem::take(&mut attempts.may_share_barrier) && level == ReadLevel::Linearizable;
         let reading = match session.barrier_ms().filter(|_| may_share) {
             Some(now_ms) => Box::pin(self.after_barrier(now_ms, level, after)).await?,
             None => self.host.read(level, after).await?,
@@ -90,6 +123,14 @@ impl Views {
         } else {
             (reading, None)
         };
+        if self.routing.any() && self.inline(|| drop(reading.ownership())).is_none() {
+            // The clone shares what it has read. An error recurs in the check.
+            let same = reading.clone();
+            Box::pin(env::blocking(&*self.workers, move || {
+                drop(same.ownership())
+            }))
+            .await;
+        }
         self.check_slots(&reading, requests.iter())?;
         session.refresh_login();
         Ok((reading, permit))
@@ -149,14 +190,18 @@ impl Views {
         Ok((reading, permit))
     }
 
+    /// Tries a short read on this thread. `None` if it would have to wait for the engine.
+    pub(crate) fn inline<T>(&self, read: impl FnOnce() -> T) -> Option<T> {
+        InlineAccess::of(&*self.host).attempt(read)
+    }
+
     /// Runs an optional read on a worker. `None` if it would have to wait for one.
     pub(crate) async fn on_worker<T: Send + 'static>(
         &self,
-        workers: &dyn Workers,
         read: impl FnOnce() -> T + Send + 'static,
     ) -> Option<T> {
         let permit = self.admission.workers.of(WorkClass::Short).try_take(1)?;
-        env::blocking(workers, move || {
+        env::blocking(&*self.workers, move || {
             let _permit = permit;
             read()
         })

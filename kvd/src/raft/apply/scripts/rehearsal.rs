@@ -177,7 +177,7 @@ impl Rehearsal<'_> {
         base: &RehearsalBase<'_>,
         groups: &[Group],
     ) -> Result<PreparedEntry, Stop> {
-        let stored = base.store.read()?;
+        let stored = base.store.read_lazily()?;
         let applied = stored.mark().index;
         let overlays = &base.overlays[base.overlays.partition_point(|of| of.index <= applied)..];
         let index = overlays.last().map_or(applied, |last| last.index) + 1;

@@ -261,25 +261,22 @@ async fn is_promising(shared: &Shared, request: &Request, command: Blocking) -> 
     let Ok(reading) = shared.host.read(ReadLevel::Local, 0).await else {
         return false;
     };
-    let is_inline = is_quick(&*shared.host, request) && reading.fetcher.is_none();
     let db = request.db;
     let look = move || {
         let view = reading.database(db);
         view.is_ok_and(|view| matches!(command.is_promising(&view), Ok(true)))
     };
-    if is_inline {
-        return look();
+    let views = &shared.reader.views;
+    if is_quick(request)
+        && let Some(is_promising) = views.inline(&look)
+    {
+        return is_promising;
     }
-    shared
-        .reader
-        .views
-        .on_worker(&*shared.env.workers, look)
-        .await
-        == Some(true)
+    views.on_worker(look).await == Some(true)
 }
 
-fn is_quick(host: &dyn Host, request: &Request) -> bool {
-    request.spec.is_cheap(request.args.len()) && host.reads_are_fast()
+fn is_quick(request: &Request) -> bool {
+    request.spec.is_cheap(request.args.len())
 }
 
 /// The outcome of a first attempt, unless the client has to wait.
@@ -373,26 +370,28 @@ async fn first_step(
     });
     let requests = std::slice::from_ref(request);
     let db = request.db;
-    let inline = is_quick(&*shared.host, request);
-    let ticket = (!inline).then(|| session.entry.ticket(WorkClass::Short, 0));
+    let views = &shared.reader.views;
+    let mut is_inline = is_quick(request);
     loop {
-        let (reading, _permit) = shared
-            .reader
-            .views
+        let ticket = (!is_inline).then(|| session.entry.ticket(WorkClass::Short, 0));
+        let (reading, _permit) = views
             .checked(session, &mut attempts, requests, ticket.as_ref())
             .await?;
-        let inline = inline && reading.fetcher.is_none();
-        let look = move || {
+        let look = move |command: &mut Blocking| {
             let view = reading.database(db).map_err(Into::into);
-            let seen = view.and_then(|view| Ok((command.first_step(&view)?, view.met_due())));
-            (command, seen)
+            view.and_then(|view| Ok((command.first_step(&view)?, view.met_due())))
         };
-        let seen;
-        (command, seen) = if inline {
-            look()
+        let seen = if !is_inline {
+            let looked = env::blocking(&*shared.env.workers, move || (look(&mut command), command));
+            let (seen, returned) = looked.await.ok_or_else(internal)?;
+            command = returned;
+            seen
+        } else if let Some(seen) = views.inline(|| look(&mut command)) {
+            seen
         } else {
-            let looked = env::blocking(&*shared.env.workers, look).await;
-            looked.ok_or_else(internal)?
+            attempts.keep_barrier();
+            is_inline = false;
+            continue;
         };
         match seen {
             Ok((Step::Reply(_), met_due)) if attempts.must_repeat(met_due) => {}

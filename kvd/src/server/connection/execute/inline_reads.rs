@@ -1,19 +1,18 @@
 //! Executes cheap reads on the I/O thread, and encodes their replies straight into the output.
-//! A read whose reply or work turns out long starts again on a worker, as does a miss on a slow engine.
+//! A read whose reply or work turns out long starts again on a worker, as does a miss that may wait.
 
 use kvd_core::command::{Call, Flags, REPLY_BYTES_MAX, Role};
 use kvd_core::keyspace::{Lookups, View};
 use kvd_core::resp::{OutputBuffer, Protocol, Reply};
-use kvd_core::{allowance, command, resp, storage};
+use kvd_core::{command, resp, storage};
 use tokio::time::Instant;
 
 use super::segment::has_counted_work;
 use crate::admission::limits::OWN_REPLY_BYTES;
 use crate::node::Reading;
 use crate::server::connection::batch::{BatchStep, commands};
-use crate::server::host::Host;
 use crate::server::proposed::BatchError;
-use crate::server::reads::{INLINE_READS_MAX, ReadAttempts, failed};
+use crate::server::reads::{INLINE_READS_MAX, InlineAccess, ReadAttempts, failed};
 use crate::server::replies::BATCH_BYTES_MAX;
 use crate::server::request::Request;
 use crate::server::session::Session;
@@ -56,11 +55,10 @@ fn may_be_brief(request: &Request) -> bool {
 }
 
 /// Whether these reads may be tried on this thread.
-pub(super) fn are_possible(host: &dyn Host, session: &Session, steps: &[BatchStep]) -> bool {
+pub(super) fn are_possible(session: &Session, steps: &[BatchStep]) -> bool {
     commands(steps).count() <= INLINE_READS_MAX
         && commands(steps).all(|request| is_quick(request) || may_be_brief(request))
         && !session.settings().notify_keyspace_events.has_misses()
-        && host.reads_are_fast()
 }
 
 /// Executes reads up to the first whose reply does not fit in memory, copying each value once, from
@@ -115,7 +113,11 @@ fn answer_from(
     let first = commands(steps)
         .next()
         .expect("the segment begins with a read");
-    let view = reading.database(first.db).map_err(failed)?;
+    let access = InlineAccess::of(&*shared.host);
+    let Some(view) = access.attempt(|| reading.database(first.db)) else {
+        return Ok(Ran::default());
+    };
+    let view = view.map_err(failed)?;
     if steps.len() > 1 {
         let with_key = commands(steps).filter(|request| request.args.len() > 1);
         view.prefetch(with_key.map(|request| &request.args[1][..]));
@@ -137,12 +139,12 @@ fn answer_from(
         let request = step.request().expect("it is no reply");
         let room = bytes_max.saturating_sub(bytes);
         let lookups = view.lookups();
-        let mut execute = || execute_inline(shared, protocol, out, request, &view, room);
-        let executed = match reading.fetcher {
-            Some(_) if !is_quick(request) => Ok(Inline::Deferred),
-            Some(_) => allowance::from_table(execute).unwrap_or(Ok(Inline::Deferred)),
-            None => execute(),
-        };
+        let mark = out.mark();
+        let execute = || execute_inline(shared, protocol, out, request, &view, room);
+        let executed = access.attempt(execute).unwrap_or_else(|| {
+            out.roll_back(&mark);
+            Ok(Inline::Deferred)
+        });
         let reply = match executed? {
             Inline::Written => {
                 ran.requests += 1;

@@ -25,7 +25,7 @@ pub(super) async fn answer_some(
     started: Instant,
 ) -> Result<Result<(), BatchError>, Disconnected> {
     let steps = &batch.steps()[..len];
-    let may_inline = output.is_on() && inline_reads::are_possible(&*shared.host, session, steps);
+    let may_inline = output.is_on() && inline_reads::are_possible(session, steps);
     if may_inline {
         let socket = output.socket();
         let pending = socket.out.len();
