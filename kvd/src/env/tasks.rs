@@ -7,7 +7,7 @@ use std::task::{Context, Poll, Waker};
 use kvd_core::lock::Locked as _;
 use rand::{SeedableRng, rngs::StdRng};
 
-use super::Random;
+use super::{BoxFuture, Random};
 
 /// The tasks and the random source of one node.
 pub struct NodeScope {
@@ -66,14 +66,22 @@ impl NodeScope {
         F: Future + Send + 'static,
         F::Output: Send + 'static,
     {
+        self.spawn_boxed(runtime, boxed(future))
+    }
+
+    fn spawn_boxed<T: Send + 'static>(
+        self: &Arc<Self>,
+        runtime: &tokio::runtime::Handle,
+        future: BoxFuture<'static, T>,
+    ) -> tokio::task::JoinHandle<T> {
         let future = NODE.scope(self.clone(), future);
         let Some(tasks) = &self.tasks else {
             return runtime.spawn(future);
         };
-        let handle = runtime.spawn(Pausable {
+        let handle = runtime.spawn(boxed(Pausable {
             future: Box::pin(future),
             pause: self.pause.clone(),
-        });
+        }));
         tasks.locked().push(handle.abort_handle());
         handle
     }
@@ -124,19 +132,12 @@ pub fn in_scope<F: Future>(node: Arc<NodeScope>, future: F) -> impl Future<Outpu
 }
 
 /// Spawns a task that belongs to the caller's node.
-#[expect(
-    clippy::disallowed_methods,
-    reason = "the one place where tasks are spawned"
-)]
 pub fn spawn<F>(future: F) -> tokio::task::JoinHandle<F::Output>
 where
     F: Future + Send + 'static,
     F::Output: Send + 'static,
 {
-    match NODE.try_with(Clone::clone) {
-        Ok(node) => node.spawn_on(&tokio::runtime::Handle::current(), future),
-        Err(_) => tokio::spawn(future),
-    }
+    spawn_in_scope(&tokio::runtime::Handle::current(), boxed(future))
 }
 
 /// Spawns a task of the caller's node on another runtime.
@@ -144,10 +145,23 @@ pub fn spawn_on<F>(runtime: &tokio::runtime::Handle, future: F)
 where
     F: Future<Output = ()> + Send + 'static,
 {
+    drop(spawn_in_scope(runtime, boxed(future)));
+}
+
+fn spawn_in_scope<T: Send + 'static>(
+    runtime: &tokio::runtime::Handle,
+    future: BoxFuture<'static, T>,
+) -> tokio::task::JoinHandle<T> {
     match NODE.try_with(Clone::clone) {
-        Ok(node) => drop(node.spawn_on(runtime, future)),
-        Err(_) => drop(runtime.spawn(future)),
+        Ok(node) => node.spawn_boxed(runtime, future),
+        Err(_) => runtime.spawn(future),
     }
+}
+
+/// tokio compiles its task code again for each type of future. Without a common type, those hundreds
+/// of copies are a large part of this crate's build.
+fn boxed<F: Future + Send + 'static>(future: F) -> BoxFuture<'static, F::Output> {
+    Box::pin(future)
 }
 
 /// A generator from the caller's node, or one seeded by the operating system outside any node.
