@@ -282,7 +282,8 @@ typedef struct kvd_backend {
     /* The remaining functions may be NULL. */
 
     /* Gives the names of the properties: kvd.disk.bytes (disk usage), kvd.keys (the key count), and
-     * others prefixed with the engine's name. */
+     * others prefixed with the engine's name. `kvd plugin check` says whether kvd.reads.concurrent,
+     * kvd.write.read_ahead or kvd.delta.changes.min would make the engine faster. */
     kvd_status (*properties)(void *engine, const kvd_value_out *out, kvd_error *error);
 
     /* Gives the value of a property as text, once, or nothing if there is no such property. */

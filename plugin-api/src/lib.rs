@@ -231,7 +231,8 @@
 //! `close` are called one at a time. Reads come from many threads, concurrently with any call, and
 //! each sees all of a write or none of it. A callback never calls back into the engine, so an
 //! engine may hold a lock while it calls one. An engine that usually answers a `get` in a few
-//! microseconds claims [`Caps::FAST_READ`], and is then called on the threads that serve sockets.
+//! microseconds claims [`Caps::FAST_READ`], and may then be called on the threads that serve sockets.
+//! Reads may wait for a write: kvd then keeps its writes short. See [`tuning`].
 //! An engine's own threads must stop on `close` or on drop.
 //!
 //! A library has its own copy of every static, including those of `log`, `tracing` and `tokio`.
@@ -274,6 +275,7 @@ mod options;
 pub mod space;
 #[cfg(any(test, feature = "testkit"))]
 pub mod testkit;
+pub mod tuning;
 mod types;
 mod write_out;
 

@@ -20,6 +20,7 @@ mod read_waits;
 mod running_calls;
 mod runs;
 mod scans;
+mod short_writes;
 mod snapshot;
 mod stack;
 mod store;
@@ -28,6 +29,7 @@ pub mod test_engine;
 #[cfg(test)]
 mod tests;
 mod threads;
+mod warm;
 
 pub use before_images::KEPT_BYTES_MAX;
 pub use call_stats::{Call, Cost, Costs, READS_PER_SAMPLE, Stopwatch};
@@ -40,6 +42,7 @@ pub(crate) use memtable_points::Undo;
 pub use plugin::{Calls, Origin, PluginEngine};
 pub use read_waits::ReadWaits;
 pub(crate) use scans::{between, continue_if, scan_map, starting_at};
+pub use short_writes::WriteProbe;
 pub use stack::Stack;
 pub use store::{Amount, Budget, Counters, FetchingRead, Latest, ReadView, Store};
 pub use table::{CacheCounts, Fetched, SharedValue};
@@ -217,6 +220,17 @@ pub trait Engine: Read + Send + Sync {
     /// The accumulated cost of its calls, if measured.
     fn costs(&self) -> Option<&Costs> {
         None
+    }
+
+    /// Makes a read of each kind that may wait for a write. No statistic and no watchdog counts them.
+    #[doc(hidden)]
+    fn probe(&self) {}
+
+    /// The value of a property if the engine lists it.
+    #[doc(hidden)]
+    fn listed_property(&self, name: &str) -> Option<String> {
+        let is_listed = self.properties().iter().any(|listed| listed == name);
+        is_listed.then(|| self.property(name)).flatten()
     }
 
     /// Whether its reads wait for a disk at present.

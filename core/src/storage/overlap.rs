@@ -11,6 +11,7 @@ use super::read_waits::WAIT_NS_MIN;
 use super::threads::{self, ReadThreads, ThreadPermit};
 use super::{Engine, Flow, Range, Read, Result, continue_if};
 
+/// What a thread should read in one round. The rows stay in memory until the scan reaches them.
 const PIECE_BYTES: usize = 96 << 10;
 const PAGE_BYTES: usize = 4 << 10;
 
@@ -266,6 +267,8 @@ mod tests {
             WIDEST.set(WIDEST.get().max(count));
             (1..count).rev().for_each(read);
         },
+        beside: |_, own| own(),
+        sleep: drop,
     };
 
     #[test]

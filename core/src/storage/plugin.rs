@@ -4,10 +4,12 @@ use std::path::Path;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use kvd_plugin_api::host;
+use kvd_plugin_api::tuning::READ_AHEAD;
 
+use super::warm::Warmer;
 use super::{
     Call, Caps, Costs, Engine, EngineView, Feed, Flow, Limits, Mark, Op, Range, Read, Result,
-    Stopwatch,
+    Stopwatch, threads,
 };
 
 /// An opened engine of a loaded library.
@@ -16,6 +18,7 @@ pub struct PluginEngine {
     plugin: host::Plugin,
     costs: Arc<Costs>,
     calls: Arc<Calls>,
+    wants_read_ahead: bool,
     /// The explicitly set options, with their current values.
     options: Mutex<Vec<(String, String)>>,
 }
@@ -49,13 +52,32 @@ impl PluginEngine {
         stopwatch: Stopwatch,
         calls: Arc<Calls>,
     ) -> Result<Self> {
+        let engine = calls.during("open", || plugin.open(dir, options))?;
         Ok(PluginEngine {
-            engine: calls.during("open", || plugin.open(dir, options))?,
+            wants_read_ahead: engine.properties().iter().any(|name| name == READ_AHEAD),
+            engine,
             plugin: plugin.clone(),
             costs: Arc::new(Costs::new(stopwatch)),
             calls,
             options: Mutex::new(options.to_vec()),
         })
+    }
+
+    fn write_with_read_ahead(&self, batch: &[Op<'_>], mark: &Mark) -> Result<()> {
+        let write = || self.engine.write(batch, mark);
+        let Some(threads) = threads::lent().filter(|_| self.wants_read_ahead) else {
+            return write();
+        };
+        let warmer = Warmer {
+            threads,
+            get: &|key| {
+                let mut bytes = 0;
+                drop(self.engine.get(key, &mut |value| bytes = value.len()));
+                bytes
+            },
+            wanted: &|| self.engine.property(READ_AHEAD),
+        };
+        warmer.around(batch, write)
     }
 }
 
@@ -129,7 +151,7 @@ impl Engine for PluginEngine {
     }
 
     fn write(&self, batch: &[Op<'_>], mark: &Mark) -> Result<()> {
-        let write = || self.engine.write(batch, mark);
+        let write = || self.write_with_read_ahead(batch, mark);
         self.costs.changed(batch.len());
         self.costs
             .count(Call::Write, || self.calls.during("write", write))
@@ -209,6 +231,19 @@ impl Engine for PluginEngine {
             debug: manifest.debug,
             options: options.collect(),
         })
+    }
+
+    fn probe(&self) {
+        const KEY: &[u8] = b"\0probe";
+        // A lasting error recurs in the next real call.
+        drop(self.engine.get(KEY, &mut |_| {}));
+        if self.caps().contains(Caps::VIEW) {
+            drop(
+                self.engine
+                    .view()
+                    .and_then(|view| view.get(KEY, &mut |_| {})),
+            );
+        }
     }
 
     fn costs(&self) -> Option<&Costs> {

@@ -37,6 +37,17 @@ pub struct ReadWaits {
     last_wait_at_ns: AtomicU64,
     wait_ns: AtomicU64,
     total_ns: AtomicU64,
+    /// A read that began earlier may have waited for a write.
+    paused_until_ns: AtomicU64,
+}
+
+/// Reads that overlap its lifetime are not recorded.
+pub(super) struct Pause<'a>(&'a ReadWaits);
+
+impl Drop for Pause<'_> {
+    fn drop(&mut self) {
+        self.0.paused_until_ns.store(self.0.now_ns(), Relaxed);
+    }
 }
 
 impl ReadWaits {
@@ -48,7 +59,13 @@ impl ReadWaits {
             last_wait_at_ns: 0.into(),
             wait_ns: 0.into(),
             total_ns: 0.into(),
+            paused_until_ns: 0.into(),
         }
+    }
+
+    pub(super) fn pause(&self) -> Pause<'_> {
+        self.paused_until_ns.store(u64::MAX, Relaxed);
+        Pause(self)
     }
 
     pub(super) fn now_ns(&self) -> u64 {
@@ -57,6 +74,9 @@ impl ReadWaits {
 
     /// Records a read that has just found a value of `bytes`. Copying one may take a nanosecond.
     pub(super) fn note(&self, began_ns: u64, bytes: usize) {
+        if began_ns < self.paused_until_ns.load(Relaxed) {
+            return;
+        }
         let now_ns = self.now_ns();
         let took_ns = now_ns.saturating_sub(began_ns + bytes as u64);
         let average_ns = follow(&self.average_ns, took_ns.min(SAMPLE_NS_MAX));
@@ -121,5 +141,7 @@ mod tests {
         NOW_NS.set(NOW_NS.get() + QUIET_NS);
         assert!(!waits.is_slow() && is_slow_after(1, 1000, 0));
         assert!(!is_slow_after(300, 5, 0));
+        let _pause = waits.pause();
+        assert!(!is_slow_after(30, 1000, 0));
     }
 }

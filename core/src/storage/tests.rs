@@ -398,6 +398,7 @@ enum Step {
     Tidy,
     Tend,
     Cache(usize),
+    LimitWrites(usize),
     Close(usize),
     Store,
     StoreAll,
@@ -413,6 +414,7 @@ fn step() -> impl Strategy<Value = Step> {
         2 => Just(Step::Tidy),
         3 => Just(Step::Tend),
         2 => prop::sample::select(&[0, 1 << 10, 1 << 12, CACHE_BYTES][..]).prop_map(Step::Cache),
+        2 => (0_usize..100_000).prop_map(Step::LimitWrites),
         2 => (0_usize..4).prop_map(Step::Close),
         2 => Just(Step::Store),
         1 => Just(Step::StoreAll),
@@ -454,6 +456,7 @@ fn a_store_reads_as_if_nothing_waited(caps: Caps, at_length: bool, steps: &[Step
     let memory = Arc::new(MemoryEngine::with_caps(caps));
     let store = Store::new(memory.clone()).with_cache(CACHE_BYTES);
     let (mut model, mut index) = (Model::new(), 0);
+    let mut states = vec![(index, model.clone())];
     let mut views: Vec<(ReadView, Mark, Model)> = Vec::new();
     let open = |store: &Store| match at_length {
         true => store.read_at_length().unwrap(),
@@ -482,11 +485,15 @@ fn a_store_reads_as_if_nothing_waited(caps: Caps, at_length: bool, steps: &[Step
             Step::Tidy => store.tidy(),
             Step::Tend => store.tend().unwrap(),
             Step::Cache(bytes) => store.set_budget(Budget::for_cache(*bytes)),
+            Step::LimitWrites(weight) => store.limit_writes(*weight),
             Step::Close(nth) if *nth < views.len() => drop(views.remove(*nth)),
             Step::Close(_) => {}
             Step::Store => {
                 let waited = store.waiting().layers > 0;
                 assert_eq!(store.store_some(u64::MAX).unwrap() > 0, waited);
+                let stored = memory.mark().unwrap().index;
+                let (_, state) = states.iter().find(|(index, _)| *index == stored).unwrap();
+                looks_like(&*memory, state);
             }
             Step::StoreAll => {
                 store.store_all().unwrap();
@@ -514,6 +521,7 @@ fn a_store_reads_as_if_nothing_waited(caps: Caps, at_length: bool, steps: &[Step
             }
         }
         assert_eq!(store.mark().unwrap().index, index);
+        states.push((index, model.clone()));
     }
     drop(views);
     let durable = store.sync().unwrap();

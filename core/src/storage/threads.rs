@@ -1,8 +1,10 @@
-//! The threads on which scans and read-ahead wait for a slow engine.
+//! The threads on which scans, read-ahead and probes wait for an engine.
 
 use std::sync::OnceLock;
 use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::Relaxed;
+use std::sync::mpsc::{self, RecvTimeoutError};
+use std::time::Duration;
 
 use super::Stopwatch;
 
@@ -16,6 +18,35 @@ pub struct ReadThreads {
     /// Calls the function with each number below the first argument, each on another thread. It
     /// skips those for which it gets none.
     pub each: fn(usize, &(dyn Fn(usize) + Sync)),
+    /// Runs the first function on another thread, if it gets one, and the second on this thread.
+    pub beside: fn(&mut (dyn FnMut() + Send), &mut dyn FnMut()),
+    pub sleep: fn(Duration),
+}
+
+impl ReadThreads {
+    /// Runs `work`, and meanwhile repeats `poll` on another thread. `poll` returns the pause before
+    /// its next call.
+    pub(super) fn polling<T>(
+        &self,
+        mut poll: impl FnMut() -> Duration + Send,
+        work: impl FnOnce() -> T,
+    ) -> T {
+        let (running, ended) = mpsc::channel::<()>();
+        let mut repeat =
+            move || while ended.recv_timeout(poll()) == Err(RecvTimeoutError::Timeout) {};
+        let mut job = Some((work, running));
+        let mut result = None;
+        (self.beside)(&mut repeat, &mut || {
+            result = job.take().map(|(work, _running)| work());
+        });
+        result.expect("the second function always runs")
+    }
+
+    pub(super) fn time_of(&self, work: impl FnOnce()) -> Duration {
+        let began = (self.stopwatch)();
+        work();
+        (self.stopwatch)().saturating_sub(began)
+    }
 }
 
 static THREADS: OnceLock<ReadThreads> = OnceLock::new();

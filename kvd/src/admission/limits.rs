@@ -80,7 +80,8 @@ pub(super) const READ_OVERDRAFTS: usize = 1;
 /// For short and long reads. Together they leave half of the runtime's 512 blocking threads.
 pub(super) const WORKERS: [usize; 2] = [128, 128];
 /// For short and long scans. A record of an earlier level may hold a large value. The engine loads it for
-/// each scan that passes, which no pool can count.
+/// each scan that passes, which no pool can count. A scan is long with a very large `COUNT`, or beside
+/// another costly read in a transaction.
 pub(super) const SCANS: [usize; 2] = [4, 2];
 /// Read-only scripts that run at once. Each has its own memory limit.
 pub(crate) const INTERPRETERS: usize = 4;

@@ -179,6 +179,7 @@ impl Workers for Threads {
 
 /// Real threads for the reads of a slow engine. They borrow from their caller, so none is kept.
 #[doc(hidden)]
+#[expect(clippy::disallowed_methods, reason = "the real environment")]
 pub const READ_THREADS: ReadThreads = ReadThreads {
     stopwatch: super::stopwatch,
     each: |count, read| {
@@ -189,6 +190,14 @@ pub const READ_THREADS: ReadThreads = ReadThreads {
             }
         });
     },
+    beside: |other, own| {
+        std::thread::scope(|scope| {
+            let thread = std::thread::Builder::new().name("kvd-probe".to_owned());
+            drop(thread.spawn_scoped(scope, other));
+            own();
+        });
+    },
+    sleep: std::thread::sleep,
 };
 
 #[cfg(test)]

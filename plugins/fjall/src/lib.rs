@@ -22,7 +22,7 @@ use std::time::Duration;
 use kvd_plugin_api::space::{self, CheckedFeed};
 use kvd_plugin_api::{
     Backend, Caps, Error, ErrorKind, Feed, Flow, GenDir, Limits, Mark, Op, OpenContext, OptionKind,
-    OptionSpec, Range, Result, View,
+    OptionSpec, Range, Result, View, tuning,
 };
 
 use crate::feed::ViewFeed;
@@ -294,6 +294,7 @@ impl Backend for FjallBackend {
         match name {
             "kvd.disk.bytes" => Some(store.disk_bytes().to_string()),
             space::RESERVE_BYTES => Some(store.reserve_bytes().to_string()),
+            tuning::CONCURRENT_READS => Some("yes".to_owned()),
             "fjall.tables" => {
                 let levels = store.tables();
                 let levels: Vec<String> = levels.iter().map(usize::to_string).collect();
@@ -309,6 +310,7 @@ impl Backend for FjallBackend {
         vec![
             "kvd.disk.bytes",
             space::RESERVE_BYTES,
+            tuning::CONCURRENT_READS,
             "fjall.tables",
             "fjall.memory.used_bytes",
             "fjall.cache.used_bytes",

@@ -13,7 +13,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
 
 use kvd_plugin_api::{
     Backend, Caps, Error, ErrorKind, Feed, Flow, GenDir, Limits, Mark, Op, OpenContext, OptionKind,
-    OptionSpec, Range, Result, View,
+    OptionSpec, Range, Result, View, tuning,
 };
 
 use crate::store::{LIMITS, LmdbSnapshot, Store};
@@ -206,13 +206,20 @@ impl Backend for LmdbBackend {
         let store = self.current().ok()?;
         match name {
             "kvd.disk.bytes" => Some(store.disk_bytes().ok()?.to_string()),
+            tuning::CONCURRENT_READS => Some("yes".to_owned()),
+            tuning::READ_AHEAD => Some("all".to_owned()),
             "lmdb.used_bytes" => Some(store.used_bytes().ok()?.to_string()),
             _ => None,
         }
     }
 
     fn properties(&self) -> Vec<&'static str> {
-        vec!["kvd.disk.bytes", "lmdb.used_bytes"]
+        vec![
+            "kvd.disk.bytes",
+            tuning::CONCURRENT_READS,
+            tuning::READ_AHEAD,
+            "lmdb.used_bytes",
+        ]
     }
 
     fn compact(&self) -> Result<()> {

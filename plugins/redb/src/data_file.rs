@@ -77,11 +77,7 @@ impl StorageBackend for DataFile {
     }
 
     fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
-        let read = self
-            .pacer
-            .reads
-            .measure(out.len(), || self.inner.read(offset, out));
-        read.inspect_err(note_failure)
+        self.inner.read(offset, out).inspect_err(note_failure)
     }
 
     fn set_len(&self, len: u64) -> io::Result<()> {

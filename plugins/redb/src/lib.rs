@@ -11,7 +11,6 @@ mod pacer;
 mod store;
 #[cfg(test)]
 mod tests;
-mod warm;
 mod write_behind;
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard};
@@ -21,7 +20,7 @@ use std::time::Duration;
 use kvd_plugin_api::space::{self, CheckedFeed};
 use kvd_plugin_api::{
     Backend, Caps, Error, ErrorKind, Feed, Flow, GenDir, Limits, Mark, Op, OpenContext, OptionKind,
-    OptionSpec, Options, Range, Result, View,
+    OptionSpec, Options, Range, Result, View, tuning,
 };
 
 use crate::store::{LIMITS, RedbSnapshot, Store};
@@ -273,6 +272,8 @@ impl Backend for RedbBackend {
                     .to_string(),
             ),
             "kvd.keys" => Some(state.len().ok()?.to_string()),
+            tuning::CONCURRENT_READS => Some("yes".to_owned()),
+            tuning::READ_AHEAD => Some(state.store().read_ahead_changes().to_string()),
             "redb.cache.used_bytes" => Some(state.store().cache_used_bytes().to_string()),
             _ => None,
         }
@@ -284,6 +285,8 @@ impl Backend for RedbBackend {
             "kvd.disk.bytes",
             space::RESERVE_BYTES,
             "kvd.keys",
+            tuning::CONCURRENT_READS,
+            tuning::READ_AHEAD,
             "redb.cache.used_bytes",
         ]
     }

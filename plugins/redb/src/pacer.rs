@@ -11,17 +11,14 @@ use std::time::{Duration, Instant};
 
 use kvd_plugin_api::write_out_pieces;
 
-use crate::warm::ReadTime;
-
 /// The assumed minimum write time of a sync: the next may write more than the last, and the first
 /// has no history.
 const WRITING_MIN: Duration = Duration::from_secs(1);
 
-/// Tracks the engine's idle time, and the time of its writeback and reads.
+/// Tracks the engine's idle time, and the time of its writeback.
 #[derive(Debug)]
 pub(crate) struct Pacer {
     state: Mutex<State>,
-    pub(crate) reads: ReadTime,
 }
 
 #[derive(Debug)]
@@ -53,7 +50,7 @@ impl Spent {
 }
 
 #[expect(clippy::disallowed_methods, reason = "measures real disk time")]
-pub(crate) fn now() -> Instant {
+fn now() -> Instant {
     Instant::now()
 }
 
@@ -65,7 +62,6 @@ impl Pacer {
                 spent: Spent::default(),
                 pause: 0.0,
             }),
-            reads: ReadTime::default(),
         }
     }
 

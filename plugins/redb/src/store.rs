@@ -2,6 +2,8 @@
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::AtomicUsize;
+use std::sync::atomic::Ordering::Relaxed;
 
 use kvd_plugin_api::space;
 use kvd_plugin_api::{Error, ErrorKind, Feed, Flow, Limits, Mark, Op, Range, Result, View};
@@ -13,7 +15,6 @@ use redb::{
 use crate::data_file::DataFile;
 use crate::error::from_redb;
 use crate::pacer::Pacer;
-use crate::warm::warm;
 use crate::write_behind::Backlog;
 
 const DATA: TableDefinition<'static, &[u8], &[u8]> = TableDefinition::new("data");
@@ -50,6 +51,8 @@ pub(crate) struct Store {
     backlog: Arc<Backlog>,
     /// The most bytes of pages that one transaction may dirty.
     piece_bytes: usize,
+    /// The changes of the running batch up to the end of its current transaction.
+    begun_changes: AtomicUsize,
 }
 
 impl Store {
@@ -113,6 +116,7 @@ impl Store {
             backlog,
             // Half of the cache holds dirty pages, and some of those are branch pages.
             piece_bytes: cache_bytes / 4,
+            begun_changes: AtomicUsize::new(0),
         })
     }
 
@@ -157,17 +161,20 @@ impl Store {
             let mut left = batch;
             loop {
                 let (piece, rest) = left.split_at(self.fitting(left));
-                if self.pacer.reads.is_slow() {
-                    let txn = self.db.begin_read().map_err(from_redb)?;
-                    warm(&txn.open_table(DATA).map_err(from_redb)?, piece);
-                }
+                self.begun_changes.fetch_add(piece.len(), Relaxed);
                 self.commit(piece, rest.is_empty().then_some(mark))?;
                 if rest.is_empty() {
+                    self.begun_changes.store(0, Relaxed);
                     return Ok(());
                 }
                 left = rest;
             }
         })
+    }
+
+    /// How far into the running batch the host should read. More pages would not stay in the cache.
+    pub(crate) fn read_ahead_changes(&self) -> usize {
+        self.begun_changes.load(Relaxed)
     }
 
     /// How many of these changes fit in one transaction.

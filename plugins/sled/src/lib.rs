@@ -17,7 +17,7 @@ use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError, RwLock, RwLockReadGuar
 use kvd_plugin_api::space::{self, CheckedFeed};
 use kvd_plugin_api::{
     Backend, Caps, Error, ErrorKind, Feed, Flow, GenDir, Limits, Mark, NoView, Op, OpenContext,
-    OptionKind, OptionSpec, Range, Result,
+    OptionKind, OptionSpec, Range, Result, tuning,
 };
 use sled::Mode;
 
@@ -225,12 +225,17 @@ impl Backend for SledBackend {
     fn write(&self, batch: &[Op<'_>], mark: &Mark) -> Result<()> {
         let mut slot = self.writer();
         let writer = slot.as_mut().ok_or_else(|| self.gone())?;
+        // Reads continue while the old values are looked up. `slot` keeps other writes out.
+        let changes = {
+            let current = self.current();
+            let current = current.as_ref().ok_or_else(|| self.gone())?;
+            if batch.is_empty() && current.mark == *mark {
+                return Ok(());
+            }
+            current.store.prepare(batch, mark, current.digest)?
+        };
         let mut seen = self.current.write().unwrap_or_else(PoisonError::into_inner);
         let current = seen.as_mut().ok_or_else(|| self.gone())?;
-        if batch.is_empty() && current.mark == *mark {
-            return Ok(());
-        }
-        let changes = current.store.prepare(batch, mark, current.digest)?;
         writer.is_dirty = true;
         match current.store.apply(changes) {
             Ok(digest) => {
@@ -289,13 +294,19 @@ impl Backend for SledBackend {
                     .min(RESERVE_BYTES_MAX)
                     .to_string(),
             ),
+            tuning::READ_AHEAD => Some("all".to_owned()),
             "sled.dir" => Some(store.dir().display().to_string()),
             _ => None,
         }
     }
 
     fn properties(&self) -> Vec<&'static str> {
-        vec!["kvd.disk.bytes", space::RESERVE_BYTES, "sled.dir"]
+        vec![
+            "kvd.disk.bytes",
+            space::RESERVE_BYTES,
+            tuning::READ_AHEAD,
+            "sled.dir",
+        ]
     }
 
     fn compact(&self) -> Result<()> {

@@ -129,6 +129,8 @@ impl Store {
             }
             None => self.tree.get(user_key(key)),
         };
+        // Each thread would keep dozens of evicted pages until its next calls, and a host has hundreds.
+        sled::crossbeam_pin().flush();
         stored.map_err(from_sled)
     }
 

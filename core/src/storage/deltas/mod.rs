@@ -53,10 +53,10 @@ enum Contents {
 impl DeltaEngine {
     pub(super) fn new(engine: Arc<dyn Engine>) -> Self {
         let can_hold = engine.caps().contains(Caps::DURABLE.with(Caps::VIEW));
-        let asks = can_hold
-            && engine.limits().value_bytes_max >= ENGINE_VALUE_BYTES
-            && engine.properties().iter().any(|is| is == DELTA_CHANGES_MIN);
-        let asked = asks.then(|| engine.property(DELTA_CHANGES_MIN)).flatten();
+        let may_ask = can_hold && engine.limits().value_bytes_max >= ENGINE_VALUE_BYTES;
+        let asked = may_ask
+            .then(|| engine.listed_property(DELTA_CHANGES_MIN))
+            .flatten();
         let changes_min = asked.and_then(|changes| changes.parse().ok());
         let contents = if can_hold {
             Contents::Unknown
@@ -252,6 +252,10 @@ impl Engine for DeltaEngine {
 
     fn origin(&self) -> Option<Origin> {
         self.engine.origin()
+    }
+
+    fn probe(&self) {
+        self.engine.probe();
     }
 
     fn is_slow(&self) -> bool {

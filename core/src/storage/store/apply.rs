@@ -47,7 +47,7 @@ impl Store {
         drop(before);
         let bytes = layer.bytes() + changes.len() * FLUSH_OVERHEAD;
         let mut writer = self.shared.writer();
-        writer.make_room(bytes);
+        writer.make_room(bytes, changes.len());
         let is_short = changes.len() <= EXCLUSIVE_CHANGES_MAX && bytes <= EXCLUSIVE_BYTES_MAX;
         let exclusive = is_short
             .then(|| self.exclude_readers(&mut writer))

@@ -10,6 +10,7 @@ use crate::lock::Locked as _;
 use crate::storage::before_images::{self, BeforeImages};
 use crate::storage::key_filter::Filters;
 use crate::storage::runs::Run;
+use crate::storage::short_writes::weight_of;
 use crate::storage::snapshot::Snapshot;
 use crate::storage::table::Version;
 use crate::storage::{Error, ErrorKind, Feed, Flow, Mark, Memtable, Op, Result, between};
@@ -43,7 +44,11 @@ impl Store {
         drop((snapshot, runs));
         let readers = self.wait_for_readers(sequence);
         crash_point!("store_taken");
-        self.write_under(&readers, &batch_of(&versions), &mark)?;
+        let weight = weight_of(self.being_stored(), keys);
+        self.write_under(&readers, &batch_of(&versions), &mark, Some(weight))?;
+        if let Some(short_writes) = &self.short_writes {
+            self.limit_writes(short_writes.weight_max());
+        }
         let mut writer = self.shared.writer();
         writer.set_flushed();
         self.shared.publish(&writer);
@@ -61,7 +66,22 @@ impl Store {
         let flushed = writer.sealed.pop_front().expect("it was being flushed");
         writer.trim(STEP_VERSIONS);
         self.shared.publish(&writer);
+        drop(writer);
+        self.after_write();
         Ok(flushed.generation.bytes)
+    }
+
+    fn close_unused_views(&self) {
+        self.captured_views
+            .locked()
+            .retain(|view| Arc::strong_count(view) > 1);
+    }
+
+    fn after_write(&self) {
+        self.close_unused_views();
+        if let Some(short_writes) = &self.short_writes {
+            short_writes.give_readers_a_turn(|| self.shared.engine_gets.load(Ordering::Relaxed));
+        }
     }
 
     /// The snapshot, the runs and the number of keys of the oldest generation.
@@ -71,6 +91,7 @@ impl Store {
         if writer.sealed.is_empty() && is_wanted(writer.open.first) {
             writer.seal();
         }
+        writer.join_oldest();
         let oldest = writer.sealed.front_mut()?;
         let snapshot = oldest
             .snapshot
@@ -109,6 +130,7 @@ impl Store {
     #[doc(hidden)]
     pub fn tend(&self) -> Result<()> {
         self.limit_before_images();
+        self.close_unused_views();
         let mut filters = self.filters.locked();
         let lookups = self.shared.absent_lookups.swap(0, Ordering::Relaxed);
         let (table, bytes_max) = {
@@ -148,20 +170,27 @@ impl Store {
         readers: &[Arc<BeforeImages>],
         batch: &[Op<'_>],
         mark: &Mark,
+        weight: Option<usize>,
     ) -> Result<()> {
         // Readers that begin from now on can use the engine's state before or after this write.
         let fallback = std::mem::take(&mut self.shared.lock().fallback);
         if let Err(shared) = Arc::try_unwrap(fallback) {
             shared.capture(&*self.engine);
+            if self.writes_may_block_reads() {
+                self.captured_views.locked().push(shared);
+            }
         }
         before_images::write_under(readers, &*self.engine, batch, || {
-            self.write_to_engine(batch, mark)
+            self.write_to_engine(batch, mark, weight)
         })
     }
 
-    fn write_to_engine(&self, batch: &[Op<'_>], mark: &Mark) -> Result<()> {
+    fn write_to_engine(&self, batch: &[Op<'_>], mark: &Mark, weight: Option<usize>) -> Result<()> {
         crash_point!("engine_write_before");
-        let written = self.engine.write(batch, mark);
+        let written = match &self.short_writes {
+            Some(short_writes) => short_writes.write(&*self.engine, batch, mark, weight),
+            None => self.engine.write(batch, mark),
+        };
         crash_point!("engine_write_after");
         written.map_err(|error| match error.kind() {
             // The engine's limits were checked on open, and key and value sizes before the write.
@@ -200,7 +229,8 @@ impl Store {
             state.kept_for(u64::MAX)
         };
         let keys = self.keys_changed_by(batch)?;
-        self.write_under(&readers, batch, &mark)?;
+        self.write_under(&readers, batch, &mark, None)?;
+        self.after_write();
         let writer = &mut *self.shared.writer();
         for key in &keys {
             writer.current.table.forget(&mut writer.retention, key);
@@ -251,7 +281,10 @@ impl Store {
     /// As for [`sync`](Self::sync).
     pub fn sync_stored(&self) -> Result<Mark> {
         crash_point!("engine_sync_before");
-        let durable = self.engine.sync();
+        let durable = match &self.short_writes {
+            Some(short_writes) => short_writes.sync(&*self.engine),
+            None => self.engine.sync(),
+        };
         crash_point!("engine_sync_after");
         durable
     }

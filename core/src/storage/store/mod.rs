@@ -16,6 +16,8 @@ use std::collections::BTreeMap;
 use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard};
 
+use kvd_plugin_api::tuning::CONCURRENT_READS;
+
 pub use self::fetch::FetchingRead;
 use self::lazy_view::FallbackView;
 use self::pins::Readers;
@@ -25,9 +27,10 @@ pub use self::writer::{Amount, Budget};
 use super::before_images::KEPT_BYTES_MAX;
 use super::deltas::DeltaEngine;
 use super::key_filter::Filters;
+use super::short_writes::{FIRST_WEIGHT, ShortWrites};
 use super::snapshot::Snapshot;
 use super::table::CacheCounts;
-use super::{Caps, DeltaCounts, DeltaLimits, Engine, Mark, Result};
+use super::{Caps, DeltaCounts, DeltaLimits, Engine, Mark, Result, threads};
 use crate::lock::Locked as _;
 
 /// An engine with its write-back table, shared by many readers.
@@ -40,6 +43,10 @@ pub struct Store {
     filters: Mutex<Filters>,
     /// The memory limit of before-images.
     kept_bytes_max: usize,
+    /// Present if the engine's reads may wait for its writes.
+    short_writes: Option<ShortWrites>,
+    /// Closing a view may wait for a write too, so the flusher closes those that it has opened.
+    captured_views: Mutex<Vec<Arc<FallbackView>>>,
 }
 
 struct Shared {
@@ -85,9 +92,16 @@ pub struct Counters {
     /// The unflushed bytes at which a flush is due, and at which applying must wait for it.
     pub flush_bytes: usize,
     pub unflushed_bytes_max: usize,
+    /// The size of a short write, in which each change counts as a small page; `None` without a limit.
+    pub write_weight_max: Option<usize>,
+    /// The generations that wait for a short write or are in one, and how many were ever sealed.
+    pub queued_writes: usize,
+    pub sealed_total: u64,
     /// How many changes were ever applied, and how many of them have been flushed.
     pub changes: u64,
     pub flushed_changes: u64,
+    /// The keys of all flushes. A key counts once in each.
+    pub flushed_keys: u64,
     /// The memory of the table, the key filter and the deltas' indexes.
     pub memory: usize,
 }
@@ -161,11 +175,42 @@ impl Store {
             }),
             filters: Mutex::default(),
             kept_bytes_max: KEPT_BYTES_MAX,
+            short_writes: None,
+            captured_views: Mutex::default(),
         }
     }
 
+    /// For a store that serves clients: measures whether a plugin's reads wait for its writes, and
+    /// keeps those short if they do. The plugin can say that they never wait.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_short_writes(mut self) -> Self {
+        if let Some(threads) = threads::lent()
+            && self.engine.listed_property(CONCURRENT_READS).as_deref() != Some("yes")
+        {
+            self.short_writes = Some(ShortWrites::new(threads));
+            self.limit_writes(FIRST_WEIGHT);
+        }
+        self
+    }
+
+    /// Seals each generation at this weight, until a measurement gives another.
+    pub(super) fn limit_writes(&self, weight_max: usize) {
+        let mut writer = self.shared.writer();
+        writer.write_weight_max = Some(weight_max);
+        self.shared.publish(&writer);
+    }
+
+    /// Whether a read of the engine may have to wait for the flusher's calls.
+    #[doc(hidden)]
+    pub fn writes_may_block_reads(&self) -> bool {
+        self.short_writes
+            .as_ref()
+            .is_some_and(ShortWrites::may_block_reads)
+    }
+
     /// Enables a read cache of at most `bytes_max`; 0 disables it. A volatile engine with
-    /// `FAST_READ` gets none.
+    /// `FAST_READ` gets little or none.
     #[must_use]
     pub fn with_cache(self, bytes_max: usize) -> Self {
         self.set_budget(Budget::for_cache(bytes_max));

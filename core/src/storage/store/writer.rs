@@ -15,6 +15,7 @@ use std::sync::{Arc, OnceLock};
 use super::Counters;
 use crate::storage::key_filter::KeyFilter;
 use crate::storage::runs::{self, Run};
+use crate::storage::short_writes::weight_of;
 use crate::storage::snapshot::Snapshot;
 use crate::storage::table::{Change, Retention, Table, Version};
 use crate::storage::{Caps, Mark, Op};
@@ -31,6 +32,13 @@ const SMALL_UNFLUSHED_MAX: usize = 160 << 20;
 /// With that limit, a flush is due at the first size, and a generation is sealed before the second.
 const SMALL_FLUSH_BYTES: usize = 56 << 20;
 const SMALL_GENERATION_MAX: usize = 64 << 20;
+
+/// Each generation slows down scans. While the flusher is held up, as by a compaction, short
+/// generations therefore double in size after every this many.
+const GENERATIONS_PER_DOUBLING: usize = 64;
+
+/// The cache of a volatile engine with fast reads. It keeps the hottest keys readable during a write.
+const HOT_CACHE_BYTES: usize = 8 << 20;
 
 /// The key filter gets at most the cache's budget divided by this.
 const FILTER_PART: usize = 16;
@@ -82,6 +90,16 @@ pub(super) struct Generation {
     deletions: usize,
 }
 
+impl Generation {
+    fn absorb(&mut self, older: Generation) {
+        self.runs.extend(older.runs);
+        self.first = older.first;
+        self.bytes += older.bytes;
+        self.keys += older.keys;
+        self.deletions += older.deletions;
+    }
+}
+
 pub(super) struct Sealed {
     pub(super) generation: Generation,
     /// Its last batch.
@@ -103,9 +121,13 @@ pub(super) struct Writer {
     sealed_sequence: u64,
     changes: u64,
     flushed_changes: u64,
+    flushed_keys: u64,
     budget: Budget,
     caps: Caps,
     pub(super) filter_bytes: usize,
+    /// The limit of a short write.
+    pub(super) write_weight_max: Option<usize>,
+    sealed_total: u64,
 }
 
 impl Writer {
@@ -119,9 +141,12 @@ impl Writer {
             sealed_sequence: 0,
             changes: 0,
             flushed_changes: 0,
+            flushed_keys: 0,
             budget: Budget::for_cache(0),
             caps,
             filter_bytes: 0,
+            write_weight_max: None,
+            sealed_total: 0,
         }
     }
 
@@ -143,11 +168,13 @@ impl Writer {
         std::mem::replace(self, next)
     }
 
-    /// A volatile engine holds everything in memory already, so it needs no cache if its reads are fast.
-    /// Without views, long readers need a before-image of each key. Neither kind gets large batches.
+    /// A volatile engine holds everything in memory already, so fast reads leave little to cache. Without
+    /// views, long readers need a before-image of each key. Neither kind gets large batches.
     pub(super) fn set_budget(&mut self, mut budget: Budget) {
         if !self.caps.contains(Caps::DURABLE) && self.caps.contains(Caps::FAST_READ) {
-            budget.cache = 0;
+            budget.cache = self
+                .write_weight_max
+                .map_or(0, |_| budget.cache.min(HOT_CACHE_BYTES));
         }
         if !self.caps.contains(Caps::DURABLE.with(Caps::VIEW)) {
             budget.unflushed = budget.unflushed.min(SMALL_UNFLUSHED_MAX);
@@ -176,8 +203,12 @@ impl Writer {
         let mut counters = Counters {
             changes: self.changes,
             flushed_changes: self.flushed_changes,
+            flushed_keys: self.flushed_keys,
             flush_bytes: self.budget.unflushed / 2,
             unflushed_bytes_max: self.budget.unflushed,
+            write_weight_max: self.write_weight_max,
+            queued_writes: self.write_weight_max.map_or(0, |_| self.sealed.len()),
+            sealed_total: self.sealed_total,
             ..Counters::default()
         };
         if self.is_small() {
@@ -200,10 +231,31 @@ impl Writer {
         counters
     }
 
-    /// Seals the open generation if a batch of about `bytes` would make it too large.
-    pub(super) fn make_room(&mut self, bytes: usize) {
-        if self.is_small() && self.open.bytes + bytes > SMALL_GENERATION_MAX {
+    /// Seals the open generation if a batch of about this size would make it too large.
+    pub(super) fn make_room(&mut self, bytes: usize, changes: usize) {
+        let doublings = (self.sealed.len() / GENERATIONS_PER_DOUBLING) as u32;
+        if !self.fits_one_write(self.open.bytes + bytes, self.open.keys + changes, doublings) {
             self.seal();
+        }
+    }
+
+    fn fits_one_write(&self, bytes: usize, changes: usize, doublings: u32) -> bool {
+        let weight = weight_of(bytes, changes).unbounded_shr(doublings);
+        (!self.is_small() || bytes <= SMALL_GENERATION_MAX)
+            && self.write_weight_max.is_none_or(|max| weight <= max)
+    }
+
+    /// Joins the oldest generations as far as they fit one write. Its limit may have grown since they
+    /// were sealed. No flush may be running.
+    pub(super) fn join_oldest(&mut self) {
+        while let (Some(first), Some(second)) = (self.sealed.front(), self.sealed.get(1)) {
+            let bytes = first.generation.bytes + second.generation.bytes;
+            let changes = first.generation.keys + second.generation.keys;
+            if !self.fits_one_write(bytes, changes, 0) {
+                break;
+            }
+            let oldest = self.sealed.pop_front().expect("there are two");
+            self.sealed[0].generation.absorb(oldest.generation);
         }
     }
 
@@ -238,6 +290,7 @@ impl Writer {
     /// Ends the open generation, unless it is empty.
     pub(super) fn seal(&mut self) {
         if self.open.first.is_some() {
+            self.sealed_total += 1;
             self.sealed_sequence = self.current.sequence();
             self.sealed.push_back(Sealed {
                 generation: std::mem::take(&mut self.open),
@@ -254,6 +307,7 @@ impl Writer {
         oldest.generation.runs.clear();
         let flushed = oldest.sequence;
         self.flushed_changes = oldest.changes;
+        self.flushed_keys += oldest.generation.keys as u64;
         self.current.table.set_flushed(flushed);
         let (mark, filter) = (self.current.mark.clone(), self.current.filter.clone());
         self.renew(self.current.sequence(), flushed, mark, filter);

@@ -302,3 +302,16 @@ fn a_hit_calls_no_engine_and_a_refused_miss_is_not_counted() {
         assert_eq!((reads, bench.store.cache_counts().misses), (0, misses));
     }
 }
+
+#[test]
+fn short_generations_are_joined_once_writes_may_be_longer() {
+    let bench = Bench::with_views(64 << 20);
+    bench.store.limit_writes(1);
+    bench.write(0..1000, Some(&VALUE));
+    assert_eq!(bench.store.counters().queued_writes, 9);
+    bench.store.store_some(u64::MAX).unwrap();
+    bench.store.limit_writes(usize::MAX);
+    bench.store.store_all().unwrap();
+    // Each write also has the key count.
+    assert_eq!(*bench.batches.lock().unwrap(), [101, 801, 101]);
+}

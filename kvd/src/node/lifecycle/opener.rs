@@ -85,7 +85,7 @@ impl Opener {
             return Err(StartError::Engine(error));
         }
         let seed = identity.incarnations.latest().map_or(0, |start| start.id);
-        let store = Arc::new(Store::with_seed(engine, seed));
+        let store = Arc::new(Store::with_seed(engine, seed).with_short_writes());
         store.set_budget(resources.budgets().store());
         if store.views_block_stores() {
             tracing::warn!(

@@ -2,7 +2,7 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 
-use kvd_core::storage::{Call, Caps, Cost, Costs, Engine, Origin};
+use kvd_core::storage::{Call, Caps, Cost, Costs, Origin};
 
 use super::throttling::throttling;
 use crate::env::Watched as _;
@@ -70,6 +70,7 @@ pub(in crate::node) fn backend_info(
     line("backend_waiting_bytes", waiting.bytes.to_string());
     line("backend_waiting_changes", waiting.changes.to_string());
     line("backend_waiting_layers", waiting.layers.to_string());
+    line("backend_queued_writes", counters.queued_writes.to_string());
     let deltas = core.machine.store().delta_counts();
     line("backend_deltas", deltas.deltas.to_string());
     line("backend_delta_changes", deltas.changes.to_string());
@@ -103,7 +104,9 @@ pub(in crate::node) fn backend_info(
     }
     // An engine may read its files for these.
     if core.vitals.hang().is_none() {
-        of_properties(&*engine, &mut line);
+        for (name, value) in core.machine.flusher().engine_properties() {
+            line(&name.replace(['.', '-'], "_"), value);
+        }
     }
     lines
 }
@@ -140,12 +143,4 @@ fn of_costs(costs: &Costs, line: &mut dyn FnMut(&str, String)) {
         format!("{:.3}", waits.total().as_secs_f64()),
     );
     line("backend_changes_written", costs.changes().to_string());
-}
-
-fn of_properties(engine: &dyn Engine, line: &mut dyn FnMut(&str, String)) {
-    for name in engine.properties() {
-        if let Some(value) = engine.property(&name) {
-            line(&name.replace(['.', '-'], "_"), value);
-        }
-    }
 }

@@ -120,13 +120,23 @@ impl CallTimer {
                 self.longest(Wait::LogFlush).max(log.last_flush_time()),
             ));
         }
+        let may_wait_for_write = core.machine.store().writes_may_block_reads()
+            && self
+                .running
+                .keys()
+                .any(|(wait, _)| *wait == Wait::EngineWrite);
         self.running.keys().find_map(|&(wait, _)| {
+            let time = self.longest(wait);
+            if wait == Wait::EngineRead && may_wait_for_write {
+                // The write holds up apply, as it does when the table is full.
+                let hangs = time >= limit(Wait::Room) && !core.machine.awaits_large_checkpoint();
+                return hangs.then_some((wait, time));
+            }
             let extra_ms = match wait {
                 Wait::LogFlush => log.flushing.unwrap_or(0) / FLUSH_BYTES_PER_MS,
                 Wait::Rewrite => core.disk.budget().engine / REWRITE_BYTES_PER_MS,
                 _ => 0,
             };
-            let time = self.longest(wait);
             (time >= limit(wait) + Duration::from_millis(extra_ms)).then_some((wait, time))
         })
     }

@@ -22,6 +22,7 @@ use tokio::time::Instant;
 use super::checkpoints::flusher::Flusher;
 pub use super::checkpoints::recovery::recover;
 pub(crate) use super::checkpoints::schedule::BacklogLimit;
+use super::checkpoints::write_queue::short_batch_bytes;
 use super::costs::BatchCosts;
 use super::entries::deferral;
 use super::entries::digests::Digests;
@@ -188,9 +189,9 @@ impl StateMachine {
         Some(&self.inner.fetcher).filter(|fetcher| fetcher.is_needed())
     }
 
-    /// Whether a read of the engine may now wait for the disk.
+    /// Whether a read of the engine may now wait for the disk or for a write.
     pub(crate) fn reads_may_wait(&self) -> bool {
-        self.inner.fetcher.is_needed()
+        self.inner.fetcher.is_needed() || self.inner.flusher.may_block_reads()
     }
 
     /// Whether the engine keeps its contents over a restart. Otherwise snapshot files do.
@@ -406,10 +407,10 @@ impl StateMachine {
         Some(replay)
     }
 
-    /// Whether apply waits for the checkpoint of one large command, which is not overdue yet.
+    /// Whether apply may wait for the checkpoint of one large command, which is not overdue yet.
     pub(crate) fn awaits_large_checkpoint(&self) -> bool {
         let large_changes = *self.inner.shared.large_changes.locked();
-        self.flusher().is_throttled()
+        (self.flusher().is_throttled() || self.flusher().may_block_reads())
             && large_changes.is_some_and(|changes| {
                 changes.explain_wait(self.durable().map_or(0, |position| position.index()))
             })
@@ -438,6 +439,7 @@ impl StateMachine {
                 false if fetcher.is_some() => self.inner.fetcher.window_bytes(),
                 false => BATCH_BYTES_MAX,
             };
+            let bytes_max = bytes_max.min(short_batch_bytes(self.store()));
             while batch.len() < ENTRIES_PER_BATCH_MAX && bytes < bytes_max {
                 match entries.next().now_or_never() {
                     Some(Some(next)) => {

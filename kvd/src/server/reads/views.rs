@@ -49,7 +49,8 @@ impl ReadAttempts {
     }
 }
 
-/// What an I/O thread may read without waiting. It holds until the next `await`.
+/// What an I/O thread may read without waiting. A write of the engine can still begin just after the
+/// check, so do not keep this across an `await`.
 #[derive(Clone, Copy)]
 pub(crate) enum InlineAccess {
     TableOnly,

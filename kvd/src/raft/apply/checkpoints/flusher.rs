@@ -1,7 +1,8 @@
 //! The flusher: a worker that writes the table to the engine, and syncs and compacts it.
 //!
 //! It flushes late, since large batches are cheaper per change and skip overwritten values. The
-//! backlog is bounded: applying is throttled as it grows, and stops at the limit.
+//! backlog is bounded: applying is throttled as it grows, and stops at the limit. An engine whose reads
+//! wait for its writes gets short ones as soon as they are sealed, and is synced no more often.
 
 use std::io;
 use std::sync::Arc;
@@ -14,9 +15,11 @@ use kvd_core::storage::{self, Caps, ErrorKind, Store};
 use tokio::sync::{oneshot, watch};
 use tokio::time::{Instant, sleep};
 
+use super::properties::LastProperties;
 use super::schedule::CheckpointSchedule;
 use super::stalls::{Stalled, Stalls};
 use super::throttle::Throttle;
+use super::write_queue::WriteQueue;
 use crate::env::{Env, Worker};
 use crate::exit_code;
 use crate::metrics::status::ColdReplay;
@@ -31,7 +34,8 @@ use crate::raft::types::LogId;
 const SWEEP_STEPS: usize = 16;
 
 enum FlushJob {
-    Checkpoint,
+    /// A checkpoint if one is due, or else the queued short writes.
+    WriteDue,
     FlushAll {
         done: oneshot::Sender<bool>,
     },
@@ -67,6 +71,8 @@ pub(crate) struct Flusher {
     stalls: Arc<Stalls>,
     store: Arc<Store>,
     throttle: Arc<Throttle>,
+    write_queue: Arc<WriteQueue>,
+    properties: Arc<LastProperties>,
     room: Room,
     checkpoints: Arc<CheckpointSchedule>,
 }
@@ -81,6 +87,8 @@ struct FlushWorker {
     log: LogStore,
     observer: Arc<dyn Observer>,
     throttle: Arc<Throttle>,
+    write_queue: Arc<WriteQueue>,
+    properties: Arc<LastProperties>,
     room: Room,
     checkpoints: Arc<CheckpointSchedule>,
     checkpointing: Arc<AtomicBool>,
@@ -100,6 +108,8 @@ impl Flusher {
         let asked = Arc::new(AtomicBool::new(false));
         let checkpointing = Arc::new(AtomicBool::new(false));
         let throttle = Arc::<Throttle>::default();
+        let write_queue = Arc::<WriteQueue>::default();
+        let properties = Arc::<LastProperties>::default();
         let checkpoints = Arc::new(CheckpointSchedule::new(store.clone(), replayed));
         let mut state = FlushWorker {
             store: store.clone(),
@@ -107,15 +117,18 @@ impl Flusher {
             log,
             observer,
             throttle: throttle.clone(),
+            write_queue: write_queue.clone(),
+            properties: properties.clone(),
             room: room.clone(),
             checkpoints: checkpoints.clone(),
             checkpointing: checkpointing.clone(),
             sweeper: Sweeper::default(),
         };
+        state.remember_properties();
         let again = asked.clone();
         let worker = Worker::start(&*env.workers, "kvd-store", move |jobs| {
             for job in jobs {
-                if matches!(job, FlushJob::Checkpoint) {
+                if matches!(job, FlushJob::WriteDue) {
                     again.store(false, Ordering::Release);
                 }
                 state.throttle.flush_started(Instant::now());
@@ -134,6 +147,8 @@ impl Flusher {
             stalls: Arc::new(Stalls::new()),
             store,
             throttle,
+            write_queue,
+            properties,
             room,
             checkpoints,
         };
@@ -148,10 +163,11 @@ impl Flusher {
         self.wake();
     }
 
-    /// Schedules a checkpoint if one is due.
+    /// Schedules a checkpoint or short writes, if any are due.
     fn wake(&self) {
-        if self.checkpoints.is_due() && !self.asked.swap(true, Ordering::AcqRel) {
-            self.worker.submit(FlushJob::Checkpoint);
+        let is_due = self.store.counters().queued_writes > 0 || self.checkpoints.is_due();
+        if is_due && !self.asked.swap(true, Ordering::AcqRel) {
+            self.worker.submit(FlushJob::WriteDue);
         }
     }
 
@@ -159,7 +175,10 @@ impl Flusher {
     pub(in crate::raft::apply) async fn room(&self) -> io::Result<()> {
         let pressure = self.below_limit().await?;
         let storing = self.store.being_stored();
-        if let Some(pause) = self.throttle.pause(pressure, storing, Instant::now()) {
+        let now = Instant::now();
+        let for_backlog = self.throttle.pause(pressure, storing, now);
+        let for_queue = self.write_queue.pause(&self.store.counters(), now);
+        if let Some(pause) = for_backlog.max(for_queue) {
             let _stall = self.stalls.begin(self.checkpoints.tightest());
             sleep(pause).await;
         }
@@ -192,6 +211,19 @@ impl Flusher {
     /// Whether the next entries wait for the engine now.
     pub(crate) fn is_throttled(&self) -> bool {
         self.stalls.is_running()
+    }
+
+    /// Whether a read of the engine may have to wait for the flusher now.
+    pub(crate) fn may_block_reads(&self) -> bool {
+        self.store.writes_may_block_reads() && self.throttle.is_flushing()
+    }
+
+    /// The engine's properties. While it may block, they can be as old as the last checkpoint.
+    pub(crate) fn engine_properties(&self) -> Vec<(String, String)> {
+        if !self.may_block_reads() {
+            self.properties.refresh(&**self.store.engine());
+        }
+        self.properties.get()
     }
 
     /// Whether a checkpoint is running. Its durable position is set before it ends.
@@ -304,9 +336,11 @@ impl FlushWorker {
     /// Runs one job. Returns `false` to stop the worker.
     fn run(&mut self, job: FlushJob) -> bool {
         match job {
-            // The previous job has flushed these changes already.
-            FlushJob::Checkpoint if !self.checkpoints.is_due() => true,
-            FlushJob::Checkpoint => self.checkpoint(None),
+            FlushJob::WriteDue if self.checkpoints.is_due() => self.checkpoint(None),
+            FlushJob::WriteDue => match self.write_queued() {
+                Ok(()) => true,
+                Err(error) => self.engine_failed(&error),
+            },
             FlushJob::FlushAll { done } => match self.store_all() {
                 Ok(()) => self.sweep(1, done),
                 Err(error) => self.engine_failed(&error),
@@ -397,27 +431,43 @@ impl FlushWorker {
         false
     }
 
-    fn store_some(&self, wanted: u64) -> storage::Result<bool> {
+    fn store_some(&self, wanted: u64) -> storage::Result<usize> {
         let began = Instant::now();
         let bytes = self.store.store_some(wanted)?;
         if bytes > 0 {
             self.log.phases().engine.note(began.elapsed());
             self.throttle.stored(bytes);
+            self.write_queue.written(began.elapsed());
             self.room.send_replace(false);
         }
-        Ok(bytes > 0)
+        Ok(bytes)
+    }
+
+    /// Flushes as many generations as are queued now. Other jobs come before the later ones.
+    fn write_queued(&self) -> storage::Result<()> {
+        for _ in 0..self.store.counters().queued_writes {
+            let before = self.store.counters();
+            if before.queued_writes == 0 {
+                break;
+            }
+            let bytes = self.store_some(u64::MAX)?;
+            let changes = self.store.counters().flushed_keys - before.flushed_keys;
+            self.checkpoints.add_short_write(bytes, changes as usize);
+        }
+        Ok(())
     }
 
     fn store_all(&self) -> storage::Result<()> {
         let (work, wanted) = (self.checkpoints.applied(), self.store.newest());
         let keys = self.store.waiting().changes;
-        while self.store_some(wanted)? {}
+        while self.store_some(wanted)? > 0 {}
         self.checkpoints.set_flushed(work, keys);
         Ok(())
     }
 
     fn sync_stored(&self) -> storage::Result<io::Result<Position>> {
         let mark = self.store.sync_stored()?;
+        self.remember_properties();
         self.checkpoints.set_synced();
         self.room.send_replace(false);
         let position = Position::from_mark(&mark).map_err(io::Error::other);
@@ -425,6 +475,12 @@ impl FlushWorker {
             self.durable(position);
         }
         Ok(position)
+    }
+
+    fn remember_properties(&self) {
+        if self.store.writes_may_block_reads() {
+            self.properties.refresh(&**self.store.engine());
+        }
     }
 
     fn durable(&self, position: &Position) {

@@ -5,6 +5,7 @@
 //! (`recovery`), and applies the log after it (`replay`).
 
 pub(super) mod flusher;
+mod properties;
 pub(crate) mod recovery;
 pub mod replay;
 pub(crate) mod schedule;
@@ -12,3 +13,4 @@ pub(super) mod stalls;
 #[cfg(test)]
 mod tests;
 mod throttle;
+pub(super) mod write_queue;

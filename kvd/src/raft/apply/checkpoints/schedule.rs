@@ -116,6 +116,8 @@ struct ScheduleState {
     cold_key_time: Duration,
     /// The keys that were flushed since the last sync.
     flushed_keys: usize,
+    /// The size of the short writes since the last sync. A replay needs that memory again.
+    short_write_bytes: usize,
     /// The total number of synced changes, and how many more the disk has room for.
     synced_changes: u64,
     changes_max: u64,
@@ -201,6 +203,15 @@ impl CheckpointSchedule {
         state.flushed_keys += keys;
     }
 
+    /// Records a flush outside a checkpoint.
+    pub(super) fn add_short_write(&self, bytes: usize, keys: usize) {
+        if self.is_durable {
+            let mut state = self.state.locked();
+            state.short_write_bytes += bytes;
+            state.flushed_keys += keys;
+        }
+    }
+
     /// Records that everything flushed is now durable.
     pub(super) fn set_synced(&self) {
         let synced_changes = self.store.stored_changes();
@@ -212,6 +223,7 @@ impl CheckpointSchedule {
         }
         (state.synced, state.flushed_keys) = (state.flushed, 0);
         state.synced_changes = synced_changes;
+        state.short_write_bytes = 0;
     }
 
     /// The estimated time of a replay after a crash now; `None` for a volatile engine.
@@ -275,7 +287,9 @@ impl CheckpointSchedule {
     pub(super) fn has_reached(&self, share: f64) -> bool {
         let counters = self.store.counters();
         let deletions_max = (DELETIONS_MAX as f64 * share) as usize;
+        let unsynced_bytes = counters.unflushed.bytes + self.state.locked().short_write_bytes;
         counters.deletions > deletions_max.max(counters.unflushed.changes / 2)
+            || unsynced_bytes as f64 >= counters.flush_bytes as f64 * share
             || (self.gauges(&counters)).any(|gauge| gauge.now >= gauge.due * share)
     }
 

@@ -71,6 +71,11 @@ impl Throttle {
         });
     }
 
+    /// Whether the flusher is running a job.
+    pub(super) fn is_flushing(&self) -> bool {
+        self.0.locked().busy.is_some()
+    }
+
     /// Records that the engine was given `bytes`.
     pub(super) fn stored(&self, bytes: usize) {
         if let Some(busy) = &mut self.0.locked().busy {
