@@ -81,13 +81,15 @@ fn new_crate(name: &str) -> PathBuf {
 /// The library of the engine that misbehaves on demand.
 fn rogue() -> &'static Path {
     static BUILT: OnceLock<PathBuf> = OnceLock::new();
-    BUILT.get_or_init(|| {
-        let folder = new_crate("rogue");
-        let source = repository().join("tests/engines/rogue.rs");
-        fs::copy(source, folder.join("src/lib.rs")).unwrap();
-        succeeds(&cargo(&folder, &["build"]));
-        kit().join("debug/libkvd_rogue.so")
-    })
+    BUILT.get_or_init(|| engine_from("rogue", "tests/engines/rogue.rs"))
+}
+
+/// Builds a library from one source file of the repository.
+pub(crate) fn engine_from(name: &str, source: &str) -> PathBuf {
+    let folder = new_crate(name);
+    fs::copy(repository().join(source), folder.join("src/lib.rs")).unwrap();
+    succeeds(&cargo(&folder, &["build"]));
+    kit().join(format!("debug/libkvd_{name}.so"))
 }
 
 /// Runs `kvd plugin check` on a library and returns its exit code and output.

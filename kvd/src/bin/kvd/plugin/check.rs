@@ -1,4 +1,5 @@
-//! `kvd plugin check`: runs the conformance suite and the crash tests on a built library.
+//! `kvd plugin check`: runs the conformance suite and the crash tests on a built library, and advises
+//! on its speed.
 //!
 //! Each clause runs in its own process with a time limit, so an engine that hangs or crashes fails
 //! only that clause.
@@ -24,7 +25,7 @@ use kvd_plugin_api::testkit::{self, Outcome, crash, history};
 use kvd_plugin_api::{Caps, Limits, space};
 use serde_json::Value;
 
-use super::{find, largest_entry, trial, workshop};
+use super::{advice, find, largest_entry, trial, workshop};
 use crate::Failed;
 use crate::output::{self, say};
 
@@ -118,6 +119,7 @@ pub(super) fn check(flags: &PluginCheckFlags) -> Result<(), Failed> {
         }
     }
     if broken.is_empty() {
+        trials.advise(&engine);
         let verdict = match unchecked {
             Some(why) => {
                 format!("passed the checks that ran, but durability was not checked: {why}")
@@ -182,6 +184,7 @@ fn tell(name: &str, text: &str, outcome: &Outcome, tried: Option<&str>) {
 struct Engine {
     name: String,
     version: String,
+    is_debug: bool,
     caps: Caps,
     limits: Limits,
 }
@@ -284,6 +287,7 @@ impl Trials<'_> {
         Ok(Engine {
             name: text("name"),
             version: text("version"),
+            is_debug: said["debug"] == true,
             caps: Caps::from_bits(said["caps"].as_u64().unwrap_or_default()),
             limits: Limits {
                 key_bytes_max: said["limits"][0].as_u64().unwrap_or_default(),
@@ -309,6 +313,22 @@ impl Trials<'_> {
                 let hint = format!("kvd plugin info {}", self.flags.plugin);
                 Err(Failed::new(exit::USAGE, message).with_hint(Some(&hint)))
             }
+        }
+    }
+
+    /// Measures the engine and prints advice. Speed is no part of the contract, so nothing fails here.
+    fn advise(&self, engine: &Engine) {
+        begin("speed");
+        let profile = self
+            .place(trial::PROFILE)
+            .and_then(|dir| self.try_it(trial::PROFILE, &dir, &[]))
+            .and_then(|said| serde_json::from_value(said).map_err(|error| error.to_string()));
+        match profile {
+            Ok(profile) => say!("{}", advice::advise(&profile, engine.caps).join("\n")),
+            Err(how) => say!("  speed    not measured: {}", how.replace('\n', "; ")),
+        }
+        if engine.is_debug {
+            say!("           built without optimisation: measure a release build instead");
         }
     }
 

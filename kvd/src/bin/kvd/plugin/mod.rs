@@ -1,5 +1,6 @@
 //! Plugins: finding and loading them for a node, and `kvd plugin`.
 
+mod advice;
 mod bench;
 pub(crate) mod built_in;
 mod check;
@@ -7,6 +8,7 @@ mod compile;
 mod info;
 mod install;
 mod new;
+mod profile;
 mod staleness;
 mod trial;
 

@@ -22,6 +22,9 @@ pub(super) const DESCRIBE: &str = "describe";
 /// Opens the engine to validate the given options.
 pub(super) const OPTIONS: &str = "options";
 
+/// Measures the engine, for the advice.
+pub(super) const PROFILE: &str = "profile";
+
 /// Writes to the folder [`ENGINE`] until killed, and records each durable mark in [`PROMISES`].
 pub(super) const CRASH_WRITE: &str = "crash-write";
 
@@ -59,6 +62,7 @@ fn try_it(flags: &PluginTrialFlags) -> Value {
         return json!({
             "name": description.name,
             "version": description.version,
+            "debug": plugin.manifest().debug,
             "caps": description.caps.bits(),
             "limits": [
                 description.limits.key_bytes_max,
@@ -90,6 +94,11 @@ fn try_it(flags: &PluginTrialFlags) -> Value {
         return json!({ "broken": "--lives is not a list of numbers" });
     };
     match flags.trial.as_str() {
+        PROFILE => match super::profile::measure(&plugin, &engine, &flags.backend_opt, flags.quick)
+        {
+            Ok(profile) => json!(profile),
+            Err(error) => json!({ "broken": error.to_string() }),
+        },
         CRASH_WRITE => json!({ "broken": write_until_killed(&kit, &lives, flags) }),
         CRASH_VERIFY => match crash::verify(&kit, &engine, flags.promised, &lives) {
             Ok(index) => json!({ "index": index }),
