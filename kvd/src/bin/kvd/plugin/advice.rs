@@ -81,7 +81,7 @@ impl Advice<'_> {
                 "only get and view were tried; scan and property must not wait either",
             );
             self.missing.push((CONCURRENT_READS, "yes"));
-        } else if !is_concurrent && is_claimed {
+        } else if write.blocks_reads && is_claimed {
             self.say("advice", &format!("remove the property {CONCURRENT_READS}"));
         } else if write.blocks_reads {
             self.say(

@@ -20,6 +20,9 @@ const QUICK_BATCH_CHANGES: u64 = 512;
 /// A slow engine gets fewer keys.
 const FILL_TIME_MAX: Duration = Duration::from_secs(10);
 
+/// The probe can miss one quick write, so writes are repeated for this long.
+const PROBED_TIME_MIN: Duration = Duration::from_millis(50);
+
 /// Each figure is the median of this many rounds.
 const ROUNDS: u8 = 5;
 const GETS: u64 = 255;
@@ -75,7 +78,7 @@ pub(super) fn measure(
     let began = now();
     let mut keys = 0;
     while keys < FILL_BATCHES * changes && now() - began < FILL_TIME_MAX {
-        write(&engine, keys..keys + changes, 0)?;
+        write(&engine, &keys_of(keys..keys + changes))?;
         keys += changes;
     }
     sync(&engine)?;
@@ -84,15 +87,14 @@ pub(super) fn measure(
     let mut scattered = Vec::new();
     let mut writes = Vec::new();
     let mut syncs = Vec::new();
-    for round in 1..=ROUNDS {
-        let written = write(&engine, 0..changes, round)?;
-        adjacent.push(written.write_time + sync(&engine)?.write_time);
-        let written = write(&engine, (0..changes).map(|n| n * keys / changes), !round)?;
+    for _ in 0..ROUNDS {
+        let written = write(&engine, &keys_of(0..changes))?;
+        adjacent.push(written + sync(&engine)?.write_time);
+        let written = write(&engine, &keys_of((0..changes).map(|n| n * keys / changes)))?;
         let synced = sync(&engine)?;
-        scattered.push(written.write_time + synced.write_time);
+        scattered.push(written + synced.write_time);
         syncs.push(synced);
-        // A longer write gives the probe time to meet it.
-        writes.push(write(&engine, 0..keys / 4, round + ROUNDS)?);
+        writes.push(write_repeatedly(&engine, keys / 4)?);
         sync(&engine)?;
     }
 
@@ -122,24 +124,41 @@ pub(super) fn measure(
     })
 }
 
-/// Gives the keys with these numbers a value that consists of `filler`.
-fn write(
-    engine: &PluginEngine,
-    numbers: impl Iterator<Item = u64>,
-    filler: u8,
-) -> Result<WriteProbe> {
-    let keys: Vec<_> = numbers.map(key_of).collect();
-    let value = [filler; VALUE_BYTES];
-    let batch: Vec<_> = keys.iter().map(|key| Op::Put(key, &value)).collect();
+/// Gives these keys a value that no recent write has used, and returns the time of the write.
+fn write(engine: &PluginEngine, keys: &[Vec<u8>]) -> Result<Duration> {
     let mark = Mark {
         index: engine.mark()?.index + 1,
         data: Vec::new(),
     };
-    WriteProbe::during(&READ_THREADS, engine, || engine.write(&batch, &mark))
+    let value = [mark.index as u8; VALUE_BYTES];
+    let batch: Vec<_> = keys.iter().map(|key| Op::Put(key, &value)).collect();
+    let began = now();
+    engine.write(&batch, &mark)?;
+    Ok(now() - began)
+}
+
+/// The longest wait of a read during several writes, and their usual time.
+fn write_repeatedly(engine: &PluginEngine, changes: u64) -> Result<WriteProbe> {
+    let keys = keys_of(0..changes);
+    let mut times = Vec::new();
+    let probe = WriteProbe::during(&READ_THREADS, engine, || {
+        while times.iter().sum::<Duration>() < PROBED_TIME_MIN {
+            times.push(write(engine, &keys)?);
+        }
+        Ok(())
+    })?;
+    Ok(WriteProbe {
+        write_time: median(times),
+        read_wait: probe.read_wait,
+    })
 }
 
 fn sync(engine: &PluginEngine) -> Result<WriteProbe> {
     WriteProbe::during(&READ_THREADS, engine, || engine.sync().map(drop))
+}
+
+fn keys_of(numbers: impl Iterator<Item = u64>) -> Vec<Vec<u8>> {
+    numbers.map(key_of).collect()
 }
 
 fn key_of(number: u64) -> Vec<u8> {
