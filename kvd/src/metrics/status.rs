@@ -195,7 +195,7 @@ pub struct Throttling {
     pub share: f64,
     /// That time since the start.
     pub total_ms: u64,
-    /// What caused most of the share: `memory`, `recovery-target` or `disk-space`.
+    /// What caused most of the share: `memory`, `recovery-target`, `disk-space` or `engine`.
     pub limit: Option<String>,
     /// What an operator can do about that limit.
     pub remedy: Option<String>,

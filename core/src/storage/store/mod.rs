@@ -88,7 +88,7 @@ pub struct Counters {
     /// The deletions among the unflushed changes, with those that have cancelled a put.
     pub deletions: usize,
     /// The part of the unflushed bytes that is being flushed.
-    pub(crate) flushing_bytes: usize,
+    pub flushing_bytes: usize,
     /// The unflushed bytes at which a flush is due, and at which applying must wait for it.
     pub flush_bytes: usize,
     pub unflushed_bytes_max: usize,

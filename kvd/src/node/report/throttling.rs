@@ -37,6 +37,7 @@ fn name(limit: BacklogLimit) -> &'static str {
         BacklogLimit::Memory => "memory",
         BacklogLimit::RecoveryTarget => "recovery-target",
         BacklogLimit::DiskSpace => "disk-space",
+        BacklogLimit::ShortWrites => "engine",
     }
 }
 
@@ -53,7 +54,7 @@ fn remedy(limit: BacklogLimit, engine: &str, caps: Caps, backlog_bytes_max: usiz
         BacklogLimit::DiskSpace => "free disk space or enlarge the volume".to_owned(),
         BacklogLimit::RecoveryTarget => format!("raise --recovery-target or {faster}"),
         BacklogLimit::Memory if budget_helps => format!("raise --maxmemory or {faster}"),
-        BacklogLimit::Memory => faster,
+        BacklogLimit::Memory | BacklogLimit::ShortWrites => faster,
     }
 }
 
@@ -84,6 +85,7 @@ mod tests {
                 "--recovery-target,faster disk",
             ),
             (DiskSpace, "redb", full, "space"),
+            (ShortWrites, "mine", full, "fjall,faster disk"),
         ] {
             let remedy = remedy(limit, engine, caps, SMALL_BACKLOG_BYTES_MAX);
             let found: Vec<_> = words.into_iter().filter(|it| remedy.contains(it)).collect();

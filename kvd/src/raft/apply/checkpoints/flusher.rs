@@ -16,7 +16,7 @@ use tokio::sync::{oneshot, watch};
 use tokio::time::{Instant, sleep};
 
 use super::properties::LastProperties;
-use super::schedule::CheckpointSchedule;
+use super::schedule::{BacklogLimit, CheckpointSchedule};
 use super::stalls::{Stalled, Stalls};
 use super::throttle::Throttle;
 use super::write_queue::WriteQueue;
@@ -174,12 +174,17 @@ impl Flusher {
     /// Applies backpressure: blocks at the backlog's limit, and throttles below it.
     pub(in crate::raft::apply) async fn room(&self) -> io::Result<()> {
         let pressure = self.below_limit().await?;
-        let storing = self.store.being_stored();
+        let counters = self.store.counters();
         let now = Instant::now();
-        let for_backlog = self.throttle.pause(pressure, storing, now);
-        let for_queue = self.write_queue.pause(&self.store.counters(), now);
+        let for_backlog = self.throttle.pause(pressure, counters.flushing_bytes, now);
+        let for_queue = self.write_queue.pause(&counters, now);
         if let Some(pause) = for_backlog.max(for_queue) {
-            let _stall = self.stalls.begin(self.checkpoints.tightest());
+            let limit = if for_queue > for_backlog {
+                BacklogLimit::ShortWrites
+            } else {
+                self.checkpoints.tightest()
+            };
+            let _stall = self.stalls.begin(limit);
             sleep(pause).await;
         }
         Ok(())

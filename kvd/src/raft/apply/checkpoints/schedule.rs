@@ -87,13 +87,16 @@ pub(crate) enum BacklogLimit {
     Memory,
     RecoveryTarget,
     DiskSpace,
+    /// The queue of an engine that gets short writes.
+    ShortWrites,
 }
 
 impl BacklogLimit {
-    pub(super) const ALL: [BacklogLimit; 3] = [
+    pub(super) const ALL: [BacklogLimit; 4] = [
         BacklogLimit::Memory,
         BacklogLimit::RecoveryTarget,
         BacklogLimit::DiskSpace,
+        BacklogLimit::ShortWrites,
     ];
 }
 
