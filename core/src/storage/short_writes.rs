@@ -3,6 +3,8 @@
 //! A probe reads the engine during each write. Its longest wait sets the size of the next writes. They
 //! begin small, and grow without limit if reads do not wait. A write is the whole state at one index,
 //! so it cannot be split afterwards: the table seals a generation as soon as it has that size.
+//!
+//! The wait during a sync sets in the same way how much is written until the next one.
 
 use std::sync::Mutex;
 use std::sync::atomic::AtomicBool;
@@ -35,6 +37,14 @@ const FIXED_WAIT_MAX: Duration = Duration::from_millis(500);
 
 /// After this many long writes in a row without a wait, the engine does not count as blocking.
 const FREE_WRITES_MIN: u32 = 3;
+
+/// How long a read should wait for a sync at most.
+const SYNC_WAIT_TARGET: Duration = Duration::from_millis(120);
+
+const FIRST_SYNC_WEIGHT: usize = 64 * FIRST_WEIGHT;
+
+/// This many full writes lie between two syncs at least, since a sync may have a high fixed cost.
+const WRITES_PER_SYNC_MIN: usize = 16;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(1);
 
@@ -88,10 +98,12 @@ impl WriteProbe {
 /// The flusher's measurements of one engine.
 pub(super) struct ShortWrites {
     threads: &'static ReadThreads,
-    /// Only the flusher locks it.
+    /// Only the flusher locks these two.
     sizer: Mutex<WriteSizer>,
+    sync_sizer: Mutex<SyncSizer>,
     write_blocks: AtomicBool,
-    sync_blocks: AtomicBool,
+    /// A sync or a rewrite is running. Those are too rare and too long to trust the last measurement.
+    is_in_long_call: AtomicBool,
 }
 
 impl ShortWrites {
@@ -99,14 +111,15 @@ impl ShortWrites {
         ShortWrites {
             threads,
             sizer: Mutex::new(WriteSizer::new()),
+            sync_sizer: Mutex::new(SyncSizer::new()),
             write_blocks: true.into(),
-            sync_blocks: false.into(),
+            is_in_long_call: false.into(),
         }
     }
 
     /// True until measurements show the opposite.
     pub(super) fn may_block_reads(&self) -> bool {
-        self.write_blocks.load(Relaxed) || self.sync_blocks.load(Relaxed)
+        self.write_blocks.load(Relaxed) || self.is_in_long_call.load(Relaxed)
     }
 
     fn probe(&self, engine: &dyn Engine, call: impl FnOnce() -> Result<()>) -> Result<WriteProbe> {
@@ -116,13 +129,33 @@ impl ShortWrites {
         WriteProbe::during(self.threads, engine, call)
     }
 
+    fn long_call<T>(&self, call: impl FnOnce() -> T) -> T {
+        self.is_in_long_call.store(true, Relaxed);
+        let result = call();
+        self.is_in_long_call.store(false, Relaxed);
+        result
+    }
+
     pub(super) fn sync(&self, engine: &dyn Engine) -> Result<Mark> {
         let mut durable = Mark::default();
-        let probe = self.probe(engine, || engine.sync().map(|mark| durable = mark))?;
-        if probe.write_time > NOTICEABLE_WAIT {
-            self.sync_blocks.store(probe.has_blocked_reads(), Relaxed);
-        }
+        let sync = || engine.sync().map(|mark| durable = mark);
+        let probe = self.long_call(|| self.probe(engine, sync))?;
+        self.sync_sizer.locked().record(probe.read_wait);
         Ok(durable)
+    }
+
+    pub(super) fn is_sync_due(&self) -> bool {
+        let write_weight_max = self.weight_max();
+        self.sync_sizer.locked().is_due(write_weight_max)
+    }
+
+    /// Runs a compaction or a replacement, and repeats `meanwhile` on another thread.
+    pub(super) fn rewrite<T>(&self, call: impl FnOnce() -> T, meanwhile: impl Fn() + Send) -> T {
+        let poll = move || {
+            meanwhile();
+            WAIT_TARGET
+        };
+        self.long_call(|| self.threads.polling(poll, call))
     }
 
     /// Writes a batch and measures it. `weight` is `None` for a batch whose size does not follow the limit.
@@ -138,6 +171,7 @@ impl ShortWrites {
         sizer.last = probe;
         if let Some(weight) = weight {
             sizer.record(weight, probe);
+            self.sync_sizer.locked().unsynced_weight += weight;
             self.write_blocks.store(sizer.blocks_reads(), Relaxed);
         }
         Ok(())
@@ -225,6 +259,36 @@ impl WriteSizer {
     }
 }
 
+/// Derives from the waits how much weight may be written between two syncs.
+struct SyncSizer {
+    weight_max: usize,
+    unsynced_weight: usize,
+}
+
+impl SyncSizer {
+    fn new() -> Self {
+        SyncSizer {
+            weight_max: FIRST_SYNC_WEIGHT,
+            unsynced_weight: 0,
+        }
+    }
+
+    fn is_due(&self, write_weight_max: usize) -> bool {
+        let floor = write_weight_max.saturating_mul(WRITES_PER_SYNC_MIN);
+        self.unsynced_weight >= self.weight_max.max(floor)
+    }
+
+    fn record(&mut self, read_wait: Duration) {
+        let weight = std::mem::take(&mut self.unsynced_weight);
+        let factor = SYNC_WAIT_TARGET.div_duration_f64(read_wait);
+        let fitting = (weight as f64 * factor.min(FREE_GROWTH)) as usize;
+        // A quick sync of a few keys does not lower the limit.
+        if factor < 1.0 || fitting > self.weight_max {
+            self.weight_max = fitting;
+        }
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -258,6 +322,29 @@ mod tests {
                 );
             }
             assert!(sizer.blocks_reads());
+        }
+    }
+
+    #[test]
+    fn syncs_come_sooner_only_while_reads_wait_for_them() {
+        // The wait for a sync is a fixed time, and a time for each write before it.
+        for (fixed_ms, write_ms, expected_writes) in [
+            (0, 1, 118..=122),
+            (20, 4, 24..=27),
+            (900, 1, 16..=16),
+            (0, 0, 1_000_000..=2_000_000),
+        ] {
+            let mut sizer = SyncSizer::new();
+            let mut writes = 0;
+            for _ in 0..8 {
+                writes = 0;
+                while !sizer.is_due(FIRST_WEIGHT) {
+                    sizer.unsynced_weight += FIRST_WEIGHT;
+                    writes += 1;
+                }
+                sizer.record(Duration::from_millis(fixed_ms + write_ms * writes));
+            }
+            assert!(expected_writes.contains(&writes), "{writes}");
         }
     }
 

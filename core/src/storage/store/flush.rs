@@ -5,7 +5,8 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use super::Store;
+use super::lazy_view::FallbackView;
+use super::{State, Store};
 use crate::lock::Locked as _;
 use crate::storage::before_images::{self, BeforeImages};
 use crate::storage::key_filter::Filters;
@@ -71,14 +72,7 @@ impl Store {
         Ok(flushed.generation.bytes)
     }
 
-    fn close_unused_views(&self) {
-        self.captured_views
-            .locked()
-            .retain(|view| Arc::strong_count(view) > 1);
-    }
-
     fn after_write(&self) {
-        self.close_unused_views();
         if let Some(short_writes) = &self.short_writes {
             short_writes.give_readers_a_turn(|| self.shared.engine_gets.load(Ordering::Relaxed));
         }
@@ -130,7 +124,7 @@ impl Store {
     #[doc(hidden)]
     pub fn tend(&self) -> Result<()> {
         self.limit_before_images();
-        self.close_unused_views();
+        self.view_closer.close_deferred();
         let mut filters = self.filters.locked();
         let lookups = self.shared.absent_lookups.swap(0, Ordering::Relaxed);
         let (table, bytes_max) = {
@@ -173,22 +167,26 @@ impl Store {
         weight: Option<usize>,
     ) -> Result<()> {
         // Readers that begin from now on can use the engine's state before or after this write.
-        let fallback = std::mem::take(&mut self.shared.lock().fallback);
+        let fallback = self.renew_fallback(&mut self.shared.lock());
         if let Err(shared) = Arc::try_unwrap(fallback) {
             shared.capture(&*self.engine);
-            if self.writes_may_block_reads() {
-                self.captured_views.locked().push(shared);
-            }
         }
         before_images::write_under(readers, &*self.engine, batch, || {
             self.write_to_engine(batch, mark, weight)
         })
     }
 
+    /// Gives the next readers their own fallback, and returns that of the earlier ones.
+    fn renew_fallback(&self, state: &mut State) -> Arc<FallbackView> {
+        std::mem::replace(&mut state.fallback, FallbackView::new(&self.view_closer))
+    }
+
     fn write_to_engine(&self, batch: &[Op<'_>], mark: &Mark, weight: Option<usize>) -> Result<()> {
         crash_point!("engine_write_before");
         let written = match &self.short_writes {
-            Some(short_writes) => short_writes.write(&*self.engine, batch, mark, weight),
+            Some(short_writes) => self
+                .view_closer
+                .during(|| short_writes.write(&*self.engine, batch, mark, weight)),
             None => self.engine.write(batch, mark),
         };
         crash_point!("engine_write_after");
@@ -282,11 +280,26 @@ impl Store {
     pub fn sync_stored(&self) -> Result<Mark> {
         crash_point!("engine_sync_before");
         let durable = match &self.short_writes {
-            Some(short_writes) => short_writes.sync(&*self.engine),
+            Some(short_writes) => self.view_closer.during(|| short_writes.sync(&*self.engine)),
             None => self.engine.sync(),
         };
         crash_point!("engine_sync_after");
         durable
+    }
+
+    /// Compacts the engine's files.
+    #[doc(hidden)]
+    pub fn compact(&self) -> Result<()> {
+        self.rewrite(|| self.engine.compact())
+    }
+
+    /// Runs a call that rewrites the engine's files. It may wait for views, so they close meanwhile.
+    fn rewrite(&self, call: impl FnOnce() -> Result<()>) -> Result<()> {
+        let Some(short_writes) = &self.short_writes else {
+            return call();
+        };
+        let closer = &self.view_closer;
+        closer.during(|| short_writes.rewrite(call, || closer.close_deferred()))
     }
 
     /// Replaces the engine's contents and empties the table. Nothing may be applied meanwhile.
@@ -307,7 +320,7 @@ impl Store {
             fallback.capture(&*self.engine);
         }
         crash_point!("engine_replace_before");
-        let replaced = self.engine.replace(feed, mark);
+        let replaced = self.rewrite(|| self.engine.replace(feed, mark));
         crash_point!("engine_replace_after");
         let mut before = None;
         if replaced.is_ok() {
@@ -316,7 +329,7 @@ impl Store {
             let old_writer = writer.restart(mark.clone());
             writer.trim(0);
             let mut state = self.shared.lock();
-            before = Some((old_writer, std::mem::take(&mut state.fallback)));
+            before = Some((old_writer, self.renew_fallback(&mut state)));
             self.shared.publish_in(state, &writer);
         }
         self.shared.lock().replacing = false;

@@ -5,28 +5,42 @@
 
 use std::sync::{Arc, Mutex, OnceLock};
 
+use super::view_closer::{OpenView, ViewCloser};
 use crate::lock::Locked as _;
 use crate::storage::{Engine, EngineView, Result};
 
 /// Shared by the readers that begin between two changes of the engine.
-#[derive(Default)]
-pub(super) struct FallbackView(OnceLock<Result<Arc<dyn EngineView>>>);
+pub(super) struct FallbackView {
+    captured: OnceLock<Result<Arc<OpenView>>>,
+    closer: Arc<ViewCloser>,
+}
 
 impl FallbackView {
-    /// Keeps the engine's present state. A failure goes to the readers that need it.
-    pub(super) fn capture(&self, engine: &dyn Engine) {
-        self.0.get_or_init(|| engine.view().map(Arc::from));
+    pub(super) fn new(closer: &Arc<ViewCloser>) -> Arc<Self> {
+        Arc::new(FallbackView {
+            captured: OnceLock::new(),
+            closer: closer.clone(),
+        })
     }
 
-    fn view(&self, engine: &dyn Engine) -> Result<Arc<dyn EngineView>> {
-        if let Some(captured) = self.0.get() {
+    /// Keeps the engine's present state. A failure goes to the readers that need it.
+    pub(super) fn capture(&self, engine: &dyn Engine) {
+        self.captured.get_or_init(|| self.open(engine));
+    }
+
+    fn open(&self, engine: &dyn Engine) -> Result<Arc<OpenView>> {
+        self.closer.open(|| engine.view()).map(Arc::new)
+    }
+
+    fn view(&self, engine: &dyn Engine) -> Result<Arc<OpenView>> {
+        if let Some(captured) = self.captured.get() {
             return captured.clone();
         }
-        let own = engine.view()?;
+        let own = self.open(engine)?;
         // After a capture the engine may have changed, so `own` may be too new.
-        match self.0.get() {
+        match self.captured.get() {
             Some(captured) => captured.clone(),
-            None => Ok(own.into()),
+            None => Ok(own),
         }
     }
 }
@@ -35,7 +49,7 @@ impl FallbackView {
 pub(super) struct LazyView {
     /// Released once the view is open, so that a long reader holds only one.
     fallback: Mutex<Option<Arc<FallbackView>>>,
-    view: OnceLock<Result<Arc<dyn EngineView>>>,
+    view: OnceLock<Result<Arc<OpenView>>>,
 }
 
 impl LazyView {
@@ -51,6 +65,9 @@ impl LazyView {
             let fallback = self.fallback.locked().take();
             fallback.expect("a view is opened once").view(engine)
         });
-        opened.as_deref().map_err(Clone::clone)
+        match opened {
+            Ok(view) => Ok(&**view.get()),
+            Err(error) => Err(error.clone()),
+        }
     }
 }

@@ -10,6 +10,7 @@ mod flush;
 mod lazy_view;
 mod pins;
 mod read;
+mod view_closer;
 mod writer;
 
 use std::collections::BTreeMap;
@@ -22,6 +23,7 @@ pub use self::fetch::FetchingRead;
 use self::lazy_view::FallbackView;
 use self::pins::Readers;
 pub use self::read::{Latest, ReadView};
+use self::view_closer::ViewCloser;
 use self::writer::Writer;
 pub use self::writer::{Amount, Budget};
 use super::before_images::KEPT_BYTES_MAX;
@@ -45,8 +47,7 @@ pub struct Store {
     kept_bytes_max: usize,
     /// Present if the engine's reads may wait for its writes.
     short_writes: Option<ShortWrites>,
-    /// Closing a view may wait for a write too, so the flusher closes those that it has opened.
-    captured_views: Mutex<Vec<Arc<FallbackView>>>,
+    view_closer: Arc<ViewCloser>,
 }
 
 struct Shared {
@@ -153,12 +154,13 @@ impl Store {
     #[doc(hidden)]
     pub fn with_seed(engine: Arc<dyn Engine>, seed: u64) -> Self {
         let writer = Writer::new(seed, engine.caps());
+        let view_closer = ViewCloser::new();
         let state = State {
             current: writer.current.clone(),
             readers: BTreeMap::new(),
             replacing: false,
             waiters: 0,
-            fallback: Arc::default(),
+            fallback: FallbackView::new(&view_closer),
         };
         let deltas = Arc::new(DeltaEngine::new(engine));
         Store {
@@ -176,7 +178,7 @@ impl Store {
             filters: Mutex::default(),
             kept_bytes_max: KEPT_BYTES_MAX,
             short_writes: None,
-            captured_views: Mutex::default(),
+            view_closer,
         }
     }
 
@@ -207,6 +209,14 @@ impl Store {
         self.short_writes
             .as_ref()
             .is_some_and(ShortWrites::may_block_reads)
+    }
+
+    /// Whether the engine's reads would wait too long for its next sync if that came later.
+    #[doc(hidden)]
+    pub fn needs_early_sync(&self) -> bool {
+        self.short_writes
+            .as_ref()
+            .is_some_and(ShortWrites::is_sync_due)
     }
 
     /// Enables a read cache of at most `bytes_max`; 0 disables it. A volatile engine with

@@ -2,7 +2,8 @@
 //!
 //! It flushes late, since large batches are cheaper per change and skip overwritten values. The
 //! backlog is bounded: applying is throttled as it grows, and stops at the limit. An engine whose reads
-//! wait for its writes gets short ones as soon as they are sealed, and is synced no more often.
+//! wait for its writes gets short ones as soon as they are sealed, and is synced sooner only if its
+//! reads wait for that too.
 
 use std::io;
 use std::sync::Arc;
@@ -342,10 +343,7 @@ impl FlushWorker {
     fn run(&mut self, job: FlushJob) -> bool {
         match job {
             FlushJob::WriteDue if self.checkpoints.is_due() => self.checkpoint(None),
-            FlushJob::WriteDue => match self.write_queued() {
-                Ok(()) => true,
-                Err(error) => self.engine_failed(&error),
-            },
+            FlushJob::WriteDue => self.write_queued(),
             FlushJob::FlushAll { done } => match self.store_all() {
                 Ok(()) => self.sweep(1, done),
                 Err(error) => self.engine_failed(&error),
@@ -449,17 +447,25 @@ impl FlushWorker {
     }
 
     /// Flushes as many generations as are queued now. Other jobs come before the later ones.
-    fn write_queued(&self) -> storage::Result<()> {
+    /// Returns `false` to stop the worker.
+    fn write_queued(&self) -> bool {
+        let is_durable = self.store.engine().caps().contains(Caps::DURABLE);
         for _ in 0..self.store.counters().queued_writes {
             let before = self.store.counters();
             if before.queued_writes == 0 {
                 break;
             }
-            let bytes = self.store_some(u64::MAX)?;
+            let bytes = match self.store_some(u64::MAX) {
+                Ok(bytes) => bytes,
+                Err(error) => return self.engine_failed(&error),
+            };
             let changes = self.store.counters().flushed_keys - before.flushed_keys;
             self.checkpoints.add_short_write(bytes, changes as usize);
+            if is_durable && self.store.needs_early_sync() && !self.sync(None) {
+                return false;
+            }
         }
-        Ok(())
+        true
     }
 
     fn store_all(&self) -> storage::Result<()> {
@@ -483,7 +489,7 @@ impl FlushWorker {
     }
 
     fn remember_properties(&self) {
-        if self.store.writes_may_block_reads() {
+        if self.store.counters().write_weight_max.is_some() {
             self.properties.refresh(&**self.store.engine());
         }
     }
@@ -528,7 +534,7 @@ impl FlushWorker {
         if !self.sync(None) {
             return false;
         }
-        let result = self.store.engine().compact();
+        let result = self.store.compact();
         let alive = match &result {
             // A copy that did not fit has left the old files as they were.
             Err(error) if matches!(error.kind(), ErrorKind::NoSpace | ErrorKind::Unsupported) => {
