@@ -8,6 +8,7 @@ mod background;
 mod error;
 mod feed;
 mod periodic;
+mod pinned;
 mod read_points;
 mod store;
 mod write_behind;

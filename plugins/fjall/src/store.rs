@@ -3,8 +3,8 @@
 use std::fs::{self, File};
 use std::io::{BufReader, Read as _};
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use kvd_plugin_api::space;
 use kvd_plugin_api::{
@@ -15,13 +15,14 @@ use lsm_tree::config::{
     BloomConstructionPolicy, CompressionPolicy, FilterPolicy, FilterPolicyEntry, PartitioningPolicy,
 };
 use lsm_tree::{
-    AbstractTree, AnyTree, Cache, CompressionType, Config, DescriptorTable, Guard, SeqNo,
+    AbstractTree, AnyTree, Cache, CompressionType, Config, DescriptorTable, SeqNo,
     SequenceNumberCounter,
 };
 use xxhash_rust::xxh3::Xxh3;
 
 use crate::background::{Background, TABLE_BYTES, merge_bytes_max};
 use crate::error::from_lsm;
+use crate::pinned::{PinnedTree, SealedMemtables};
 use crate::read_points::{ReadPoint, ReadPoints};
 
 /// The mark's key. It sorts before the host's keys, which begin with 1 or 2.
@@ -67,6 +68,7 @@ pub(crate) struct Settings {
 pub(crate) struct Store {
     background: Background,
     read_points: Arc<ReadPoints>,
+    sealed: Mutex<SealedMemtables>,
     seqno: SequenceNumberCounter,
     cache: Arc<Cache>,
     dir: PathBuf,
@@ -116,6 +118,7 @@ impl Store {
         Ok(Store {
             background: Background::start(dir, tree, Arc::clone(&read_points))?,
             read_points,
+            sealed: Mutex::default(),
             seqno,
             cache,
             dir: dir.to_owned(),
@@ -124,15 +127,25 @@ impl Store {
         })
     }
 
-    fn tree(&self) -> &AnyTree {
+    pub(crate) fn tree(&self) -> &AnyTree {
         self.background.tree()
+    }
+
+    fn sealed(&self) -> MutexGuard<'_, SealedMemtables> {
+        self.sealed.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// The entries below `at`. No other thread may be writing.
+    fn pin(&self, at: SeqNo) -> PinnedTree {
+        PinnedTree::new(self.tree(), &mut self.sealed(), at)
     }
 
     /// The current state, with its stored mark. No write may be in progress.
     pub(crate) fn read(self: &Arc<Self>) -> Result<FjallSnapshot> {
         let mut state = self.read_at(Mark::default());
         let mut mark = None;
-        let is_there = state.get_stored(MARK, &mut |bytes| mark = Some(Mark::from_bytes(bytes)))?;
+        let mut parse = |bytes: &[u8]| mark = Some(Mark::from_bytes(bytes));
+        let is_there = state.entries.get(MARK, &mut parse)?;
         if let Some(mark) = mark {
             state.mark = mark?;
         }
@@ -145,8 +158,10 @@ impl Store {
 
     /// As [`read`](Self::read), with a known mark.
     pub(crate) fn read_at(self: &Arc<Self>, mark: Mark) -> FjallSnapshot {
+        let read_point = self.read_points.keep(self.seqno.get());
         FjallSnapshot {
-            read_point: self.read_points.keep(self.seqno.get()),
+            entries: self.pin(read_point.at()),
+            _read_point: read_point,
             mark,
             store: Arc::clone(self),
         }
@@ -167,7 +182,7 @@ impl Store {
             return Ok(());
         }
         let mut writing = Writing {
-            tree: self.tree(),
+            store: self,
             seqno: self.seqno.next(),
         };
         for op in batch {
@@ -225,7 +240,7 @@ impl Store {
         if self.tree().active_memtable().size() < self.memory_bytes {
             return Ok(());
         }
-        self.tree().rotate_memtable();
+        self.sealed().seal(self.tree());
         if self.tree().sealed_memtable_count() > SEALED_MAX {
             self.background.flush()?;
         } else {
@@ -237,7 +252,7 @@ impl Store {
     /// Durably flushes all writes to tables.
     pub(crate) fn sync(&self) -> Result<()> {
         self.background.check()?;
-        self.tree().rotate_memtable();
+        self.sealed().seal(self.tree());
         self.background.flush()?;
         if self.tree().sealed_memtable_count() > 0 {
             let message = "fjall: a memtable was not flushed";
@@ -390,35 +405,37 @@ impl Drop for Store {
 
 /// A batch that is being written.
 struct Writing<'a> {
-    tree: &'a AnyTree,
+    store: &'a Store,
     seqno: SeqNo,
 }
 
 impl Stored for Writing<'_> {
     fn get(&self, key: &[u8], out: &mut dyn FnMut(&[u8])) -> Result<bool> {
-        get(self.tree, self.seqno + 1, key, out)
+        self.store.pin(self.seqno + 1).get(key, out)
     }
 
     fn scan(&self, range: Range<'_>, out: &mut dyn FnMut(&[u8], &[u8]) -> Flow) -> Result<()> {
-        scan(self.tree, self.seqno + 1, range, out)
+        self.store.pin(self.seqno + 1).scan(range, out)
     }
 }
 
 impl StoredMut for Writing<'_> {
     fn put(&mut self, key: &[u8], value: &[u8]) -> Result<()> {
-        self.tree.insert(key, value, self.seqno);
+        self.store.tree().insert(key, value, self.seqno);
         Ok(())
     }
 
     fn delete(&mut self, key: &[u8]) -> Result<()> {
-        self.tree.remove(key, self.seqno);
+        self.store.tree().remove(key, self.seqno);
         Ok(())
     }
 }
 
 /// The contents at one moment.
 pub(crate) struct FjallSnapshot {
-    read_point: ReadPoint,
+    /// Dropped before `store`, which may delete its directory.
+    entries: PinnedTree,
+    _read_point: ReadPoint,
     mark: Mark,
     store: Arc<Store>,
 }
@@ -428,20 +445,6 @@ impl FjallSnapshot {
     pub(crate) fn store(&self) -> &Arc<Store> {
         &self.store
     }
-
-    fn get_stored(&self, key: &[u8], out: &mut dyn FnMut(&[u8])) -> Result<bool> {
-        get(self.store.tree(), self.read_point.at(), key, out)
-    }
-}
-
-impl Stored for FjallSnapshot {
-    fn get(&self, key: &[u8], out: &mut dyn FnMut(&[u8])) -> Result<bool> {
-        self.get_stored(key, out)
-    }
-
-    fn scan(&self, range: Range<'_>, out: &mut dyn FnMut(&[u8], &[u8]) -> Flow) -> Result<()> {
-        scan(self.store.tree(), self.read_point.at(), range, out)
-    }
 }
 
 impl View for FjallSnapshot {
@@ -450,44 +453,12 @@ impl View for FjallSnapshot {
     }
 
     fn get(&self, key: &[u8], out: &mut dyn FnMut(&[u8])) -> Result<bool> {
-        KEYS.get(self, key, out)
+        KEYS.get(&self.entries, key, out)
     }
 
     fn scan(&self, range: Range<'_>, out: &mut dyn FnMut(&[u8], &[u8]) -> Flow) -> Result<()> {
-        KEYS.scan(self, range, out)
+        KEYS.scan(&self.entries, range, out)
     }
-}
-
-fn get(tree: &AnyTree, at: SeqNo, key: &[u8], out: &mut dyn FnMut(&[u8])) -> Result<bool> {
-    let found = tree.get(key, at).map_err(from_lsm)?;
-    Ok(found.map(|value| out(&value)).is_some())
-}
-
-fn scan(
-    tree: &AnyTree,
-    at: SeqNo,
-    range: Range<'_>,
-    out: &mut dyn FnMut(&[u8], &[u8]) -> Flow,
-) -> Result<()> {
-    let mut entries = match range.to {
-        Some(to) if to <= range.from => return Ok(()),
-        Some(to) => tree.range(range.from..to, at, None),
-        None => tree.range(range.from.., at, None),
-    };
-    let mut next = || {
-        if range.reverse {
-            entries.next_back()
-        } else {
-            entries.next()
-        }
-    };
-    while let Some(entry) = next() {
-        let (key, value) = entry.into_inner().map_err(from_lsm)?;
-        if out(&key, &value) == Flow::Stop {
-            break;
-        }
-    }
-    Ok(())
 }
 
 /// Verifies the active manifest against the checksum in the file `current`, which the tree itself

@@ -4,12 +4,15 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::mpsc;
 use std::thread;
+use std::time::Duration;
 
 use kvd_plugin_api::testkit::crash;
 use kvd_plugin_api::testkit::fixture::{self, FailingFeed, copy_dir, get};
 use kvd_plugin_api::testkit::history::{Model, ModelFeed, mark, write};
 use kvd_plugin_api::{Backend, ErrorKind, Flow, Op, Range, Result, View};
+use lsm_tree::AbstractTree as _;
 
 use crate::FjallBackend;
 use crate::store::{Settings, TABLE_FROM};
@@ -86,6 +89,42 @@ fn memtable_flushes_contain_only_whole_batches() {
         at = index;
     }
     assert!(at > 20, "{at}");
+}
+
+#[test]
+fn reads_find_the_newest_entries_while_the_tree_is_locked() {
+    let dir = tempfile::tempdir().unwrap();
+    // Each write seals its memtable.
+    let backend = open_with(dir.path(), 1).unwrap();
+    let keys: [&[u8]; 4] = [b"a", b"b", b"c", b"d"];
+    backend
+        .write(&keys.map(|key| Op::Put(key, b"1")), &mark(1))
+        .unwrap();
+    backend.sync().unwrap();
+    let state = backend.current().unwrap();
+    let tree = state.store().tree();
+    let _no_flush = tree.get_flush_lock();
+    backend
+        .write(&[Op::Put(b"b", b"2"), Op::Put(b"c", b"2")], &mark(2))
+        .unwrap();
+    backend
+        .write(&[Op::Put(b"c", b"3"), Op::Delete(b"d")], &mark(3))
+        .unwrap();
+    backend.write(&[], &mark(4)).unwrap();
+
+    let (sender, receiver) = mpsc::channel();
+    let (values, scanned) = thread::scope(|scope| {
+        let _locked = tree.get_version_history_lock();
+        scope.spawn(|| {
+            let values = keys.map(|key| get(&backend.view().unwrap(), key));
+            sender.send((values, entries(&backend.view().unwrap())))
+        });
+        receiver.recv_timeout(Duration::from_secs(20))
+    })
+    .expect("a read has waited for the lock");
+    let expected = [Some(b"1"), Some(b"2"), Some(b"3"), None].map(|value| value.map(Vec::from));
+    assert_eq!(values, expected);
+    assert_eq!(keys.map(|key| scanned.get(key).cloned()), expected);
 }
 
 #[test]
