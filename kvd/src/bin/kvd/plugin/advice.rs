@@ -25,7 +25,7 @@ struct Advice<'a> {
     missing: Vec<(&'static str, &'static str)>,
 }
 
-/// The lines of the report.
+/// The lines of the report, with the most important advice first.
 pub(super) fn advise(profile: &EngineProfile, caps: Caps) -> Vec<String> {
     let mut advice = Advice {
         profile,
@@ -33,12 +33,12 @@ pub(super) fn advise(profile: &EngineProfile, caps: Caps) -> Vec<String> {
         lines: Vec::new(),
         missing: Vec::new(),
     };
-    advice.on_reads();
     advice.on_waits();
     if caps.contains(Caps::DURABLE) {
         advice.on_deltas();
     }
     advice.on_properties();
+    advice.on_reads();
     advice.lines
 }
 
@@ -66,11 +66,21 @@ impl Advice<'_> {
         let EngineProfile { write, sync, .. } = self.profile;
         let sync_blocks = sync.blocks_reads && self.caps.contains(Caps::DURABLE);
         self.say("speed", &waits(write, "write"));
+        if write.blocks_reads {
+            self.say(
+                "advice",
+                "let reads run during a write, for example on their own connections;",
+            );
+            self.say(
+                "",
+                "until then kvd keeps its writes short, which lowers their throughput",
+            );
+        }
         if sync_blocks {
             self.say("speed", &waits(sync, "sync"));
             self.say(
                 "advice",
-                "kvd cannot shorten a sync; hold no lock that reads need during it",
+                "let reads run during a sync; until then kvd syncs more often",
             );
         }
         let is_claimed = self.value_of(CONCURRENT_READS) == Some("yes");
@@ -78,32 +88,36 @@ impl Advice<'_> {
         if is_concurrent && !is_claimed {
             self.say(
                 "",
-                "only get and view were tried; scan and property must not wait either",
+                "scan and property were not tried, and must not wait either",
             );
             self.missing.push((CONCURRENT_READS, "yes"));
         } else if write.blocks_reads && is_claimed {
             self.say("advice", &format!("remove the property {CONCURRENT_READS}"));
-        } else if write.blocks_reads {
-            self.say(
-                "",
-                "kvd will keep its writes short, which lowers their throughput",
-            );
         }
     }
 
     fn on_deltas(&mut self) {
         let cost = self.profile.scatter_cost;
         let is_costly = cost >= DELTAS_SCATTER_COST_MIN;
-        let can_hold = self.caps.contains(Caps::VIEW) && !self.profile.write.blocks_reads;
-        let verdict = match (is_costly, can_hold) {
-            (false, _) => "deltas would not help at this size",
-            (true, true) => "deltas would help",
-            (true, false) => "deltas need views, and reads that do not wait for writes",
+        let has_views = self.caps.contains(Caps::VIEW);
+        let can_hold = has_views && !self.profile.write.blocks_reads;
+        let verdict = if !is_costly {
+            "deltas would not help at this size"
+        } else if self.profile.write.blocks_reads {
+            "deltas would help once reads do not wait for writes"
+        } else {
+            "deltas would help"
         };
         self.say(
             "speed",
             &format!("scattered changes cost {cost:.1} times adjacent ones: {verdict}"),
         );
+        if is_costly && !has_views {
+            self.say(
+                "advice",
+                "deltas need views: implement `view`, and add Caps::VIEW to CAPS",
+            );
+        }
         if is_costly && can_hold && self.value_of(DELTA_CHANGES_MIN).is_none() {
             self.missing.push((DELTA_CHANGES_MIN, DELTA_CHANGES));
         }
@@ -119,11 +133,14 @@ impl Advice<'_> {
         if missing.is_empty() {
             return;
         }
-        self.say("advice", "add to the list in `properties`:");
+        self.say(
+            "advice",
+            "add to the list that `Backend::properties` returns:",
+        );
         for (name, _) in &missing {
             self.say("", &format!("    {name:?},"));
         }
-        self.say("", "and to the match in `property`:");
+        self.say("", "and to the match in `Backend::property`:");
         for (name, value) in &missing {
             self.say("", &format!("    {name:?} => Some({value:?}.to_owned()),"));
         }
@@ -158,19 +175,29 @@ mod tests {
     fn only_what_helps_and_is_missing_is_advised() {
         let tree = Caps::DURABLE.with(Caps::VIEW);
         let fast = tree.with(Caps::FAST_READ);
+        let no_views = Caps::DURABLE.with(Caps::FAST_READ);
         let words = [
             "FAST_READ",
             "concurrent\" =>",
             "min\" =>",
             "read_ahead\" =>",
             "remove",
+            "let reads run",
+            "need views",
         ];
         for (caps, blocks_reads, scatter_cost, claims, expected) in [
-            (tree, false, 9.0, false, [true, true, true, true, false]),
-            (fast, false, 1.0, true, [false; 5]),
-            (fast, true, 9.0, false, [false; 5]),
-            (fast, true, 1.0, true, [false, false, false, false, true]),
-            (Caps::FAST_READ, false, 9.0, true, [false; 5]),
+            (tree, false, 9.0, false, &words[..4]),
+            (fast, false, 1.0, true, &[]),
+            (fast, true, 9.0, false, &["let reads run"]),
+            (fast, true, 1.0, true, &["remove", "let reads run"]),
+            (Caps::FAST_READ, false, 9.0, true, &[]),
+            (
+                no_views,
+                false,
+                9.0,
+                true,
+                &["read_ahead\" =>", "need views"],
+            ),
         ] {
             let mut profile = EngineProfile {
                 scatter_cost,
@@ -183,7 +210,11 @@ mod tests {
                     .push((CONCURRENT_READS.into(), "yes".into()));
             }
             let text = advise(&profile, caps).join("\n");
-            assert_eq!(words.map(|word| text.contains(word)), expected, "{text}");
+            let found: Vec<_> = words
+                .into_iter()
+                .filter(|word| text.contains(word))
+                .collect();
+            assert_eq!(found, expected, "{text}");
         }
     }
 }
