@@ -240,6 +240,15 @@ fn dev_says_which_flags_an_existing_directory_overrides() {
     check("cluster", "--nodes=2", &[]);
     let members = "--nodes 1: its cluster keeps 2 members";
     check("cluster", "--nodes=1", &[members]);
+
+    let other_ports = [ports[0], free_ports(2)];
+    let remedy = format!("give --raft-port {}", ports[1]);
+    Dev::start(
+        &temp.path().join("cluster"),
+        other_ports,
+        "--nodes=2",
+        &remedy,
+    );
 }
 
 #[test]

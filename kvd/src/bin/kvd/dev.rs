@@ -135,7 +135,7 @@ async fn serve(flags: &DevFlags, out: &Arc<LineQueue>) -> Result<(), Failed> {
     let layout = Layout::choose(flags.parent(), flags.shards, flags.nodes)?;
     let nodes = nodes_of(flags, layout)?;
     let requested = Layout::for_new_directory(flags.shards, flags.nodes);
-    let notice = overrides::notice(flags.parent(), requested, layout, flags.backend.as_deref());
+    let mut notice = overrides::notice(flags.parent(), requested, layout, flags.backend.as_deref());
     layout.record_start(flags.parent())?;
     let mut stop_signals = StopSignals::new()?;
     let (mut children, mut restarts) = (BTreeMap::new(), BTreeMap::new());
@@ -173,6 +173,10 @@ async fn serve(flags: &DevFlags, out: &Arc<LineQueue>) -> Result<(), Failed> {
             }
         }
     };
+    let formed = formed.and_then(|entrance| {
+        overrides::record_raft_port(flags.parent(), flags.raft_port).map(|()| entrance)
+    });
+    notice.extend(overrides::raft_port_notice(flags.parent(), flags.raft_port));
     // Printed earlier, the notice would scroll away behind the nodes' logs. It may explain a failure.
     for line in notice {
         print_line!(out, "dev   | {line}");

@@ -1,15 +1,18 @@
 //! The notice that an existing `kvd dev` directory gives another cluster than a new one would.
 
 use std::collections::BTreeSet;
+use std::fs;
 use std::path::Path;
 
+use kvd::config::BACKEND as DEFAULT_BACKEND;
 use kvd::data_dir::DataDir;
 
 use super::layout::{Layout, node_directory};
+use crate::Failed;
 use crate::output::shell_word;
 
-/// The engine of a new node that has no `--backend`.
-const DEFAULT_BACKEND: &str = "redb";
+/// Holds the `--raft-port` with which the cluster has last formed.
+const RAFT_PORT_FILE: &str = "raft-port";
 
 /// A line for each flag that the directory overrides, and one that says how to get a new cluster.
 /// It is empty if no flag is overridden.
@@ -67,4 +70,23 @@ pub(super) fn notice(
         ));
     }
     lines
+}
+
+pub(super) fn record_raft_port(parent: &Path, raft_port: u16) -> Result<(), Failed> {
+    let file = parent.join(RAFT_PORT_FILE);
+    fs::write(&file, format!("{raft_port}\n")).map_err(|error| Failed::io(&file, &error))
+}
+
+/// Explains a failed start, if the members look for each other on other ports.
+pub(super) fn raft_port_notice(parent: &Path, raft_port: u16) -> Option<String> {
+    let text = fs::read_to_string(parent.join(RAFT_PORT_FILE)).ok()?;
+    let recorded: u16 = text.trim().parse().ok()?;
+    let has_peers = Layout::read(parent)?.nodes > 1;
+    (has_peers && recorded != raft_port).then(|| {
+        format!(
+            "the existing directory {} overrides --raft-port {raft_port}: its members look for \
+             each other on their old ports; give --raft-port {recorded}",
+            shell_word(parent)
+        )
+    })
 }
