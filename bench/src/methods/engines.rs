@@ -157,8 +157,8 @@ fn cached_get_cpu_us(kvd: &Kvd, time: Duration) -> Result<f64> {
             get.put(out, index % CACHED_KEYS);
         })
     };
-    // A full cache may not keep a key that was read only once.
-    read(Schedule::closed(3 * CACHED_KEYS))?;
+    // A full cache admits only one miss in eight.
+    read(Schedule::closed(60 * CACHED_KEYS))?;
     let before = Usage::of_all(&kvd.processes())?;
     let load = read(Schedule::timed(time))?;
     let used = Usage::of_all(&kvd.processes())? - before;
