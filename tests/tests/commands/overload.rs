@@ -4,7 +4,7 @@ use std::path::Path;
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::SeqCst;
 use std::thread;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use kvd::resp::Reply;
 use kvd_tests::{
@@ -16,6 +16,7 @@ use crate::dialogue::{Dialogue as _, shown};
 use crate::slow::delays::{HANG, delay, delayable, release};
 
 const CLIENTS: usize = 200;
+const STORM_PATIENCE: Duration = Duration::from_secs(1);
 const SLOW_SCRIPT: &str = "for n = 1, 1e7 do end return redis.call('INCR', 'n')";
 
 /// An item of a field of INFO; 0 if it is absent.
@@ -51,7 +52,7 @@ fn storm(node: &Node, command: &[&str], writes: usize, meanwhile: impl FnOnce())
     let impatient = || {
         let mut client = node.client();
         while !is_over.load(SeqCst) {
-            client.set_patience(Duration::from_secs(1));
+            client.set_patience(STORM_PATIENCE);
             if client
                 .send_raw(&bytes)
                 .and_then(|()| (0..=writes).try_for_each(|_| client.receive().map(drop)))
@@ -152,13 +153,35 @@ fn a_storm_of_scripts_lets_light_writers_pass_on_any_member() {
     }
 }
 
+/// Grows a set until this machine cannot intersect it for all of a storm's clients within their patience.
+fn fill_until_intersections_overload(node: &Node) {
+    const STEP_MEMBERS: usize = 5000;
+    let cores = thread::available_parallelism().map_or(1, usize::from);
+    let costly = 2 * STORM_PATIENCE * cores as u32 / CLIENTS as u32;
+    let mut client = node.client();
+    let mut size = 0;
+    loop {
+        let numbers = size..size + STEP_MEMBERS;
+        let members: String = numbers.map(|n| format!(" member:{n}")).collect();
+        client.run(&format!("SADD set{members}"));
+        size += STEP_MEMBERS;
+        let is_costly = (0..3).all(|_| {
+            let began = Instant::now();
+            assert_eq!(number(&mut client, "SINTERCARD 2 set set"), size);
+            began.elapsed() >= costly
+        });
+        if is_costly {
+            return;
+        }
+    }
+}
+
 #[test]
 fn a_storm_of_costly_reads_lets_other_reads_pass() {
     let _alone = alone();
     let temp = tempfile::tempdir().unwrap();
     let node = small_node(temp.path());
-    let members: String = (0..5000).map(|n| format!(" member:{n}")).collect();
-    node.client().run(&format!("SADD set{members}"));
+    fill_until_intersections_overload(&node);
     storm(&node, &["SINTERCARD", "2", "set", "set"], 0, || {
         node.client().asks("SUNION a b", "[]")
     });
