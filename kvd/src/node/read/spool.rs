@@ -13,14 +13,13 @@ use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::sync::{Arc, Mutex, OnceLock, Weak};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use std::{io, iter};
 
 use kvd_core::lock::Locked as _;
 use kvd_core::resp::OutputBuffer;
 use kvd_plugin_api::{begin_write_out, write_out_pieces};
 use tokio::sync::oneshot;
-use tokio::time::Instant;
 
 use crate::env::{Threads, Worker, Workers};
 use crate::log_throttle::Throttle;
@@ -129,7 +128,7 @@ impl ReplySpool {
         if self
             .busy_since
             .locked()
-            .is_none_or(|since| since.elapsed() < STALL_TIME)
+            .is_none_or(|since| real_now() - since < STALL_TIME)
         {
             return Ok(());
         }
@@ -145,7 +144,7 @@ impl ReplySpool {
         let thread = self.writer.get_or_init(|| start(&Threads));
         let spool = self.clone();
         thread.submit(Some(Box::new(move || {
-            *spool.busy_since.locked() = Some(Instant::now());
+            *spool.busy_since.locked() = Some(real_now());
             call(&spool);
             *spool.busy_since.locked() = None;
         })));
@@ -193,6 +192,12 @@ impl PushSpool for ReplySpool {
         let piece = self.write(&buffer)?;
         Ok(Box::new(move || piece.take()))
     }
+}
+
+/// The writer is a real thread, whose start times must not be compared with a simulated clock.
+#[expect(clippy::disallowed_methods, reason = "times a real thread's call")]
+fn real_now() -> Instant {
+    Instant::now()
 }
 
 fn start(workers: &dyn Workers) -> Worker<Job> {
