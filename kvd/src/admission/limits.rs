@@ -21,14 +21,17 @@ pub(crate) const HIGH_DELAY: Duration = Duration::from_millis(500);
 pub(super) const CALM_TIME: Duration = Duration::from_secs(1);
 /// The status names a queue whose delay has been high for this long.
 pub(super) const REPORT_AFTER: Duration = Duration::from_secs(2);
-/// A queue is overloaded if work still arrives after its delay has been high for this long.
+/// A queue is overloaded if work still arrives after it has served for this long with a high delay,
+/// and its waiters would take this long again.
 pub(super) const OVERLOAD_AFTER: Duration = Duration::from_secs(5);
 /// Without further arrivals, a queue whose clients have timed out gets this long to drain.
 pub(super) const BURST_TIME: Duration = Duration::from_secs(8);
 /// Fewer waiters are no overload, however long they wait: refusing them would relieve nothing.
 pub(super) const OVERLOAD_WAITERS_MIN: usize = 16;
-/// The number for short writes is higher, because one entry takes many of them.
-pub(crate) const OVERLOAD_SHORT_WRITES_MIN: usize = 256;
+/// The most that the time between two turns counts as work. The rest is a stall.
+pub(super) const TURN_TIME_MAX: Duration = Duration::from_millis(500);
+/// A queue keeps the order of arrival until it has served for longer than this with a high delay.
+pub(super) const REORDER_AFTER: Duration = Duration::from_secs(1);
 /// With this many times the least waiters, overload begins at [`REPORT_AFTER`]. Each holds memory.
 pub(super) const CROWD_FACTOR: usize = 32;
 /// With this delay, a queue that most clients give up on refuses new work.
@@ -120,6 +123,8 @@ const _: () = {
     assert!(SENDER_TIME_MAX.as_millis() < HIGH_DELAY.as_millis());
     assert!(LONG_WRITES_IN_FLIGHT.as_millis() < HIGH_DELAY.as_millis());
     assert!(LONG_WRITE_TIME.as_millis() < LONG_WRITES_IN_FLIGHT.as_millis());
+    // The turns before and after one stall change no order.
+    assert!(2 * TURN_TIME_MAX.as_millis() <= REORDER_AFTER.as_millis());
     // The status warns first. Closed connections are refused next, and open ones last.
     assert!(REPORT_AFTER.as_millis() < OVERLOAD_AFTER.as_millis());
     assert!(OVERLOAD_AFTER.as_millis() < BURST_TIME.as_millis());

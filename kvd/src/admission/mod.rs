@@ -57,6 +57,8 @@ pub struct Admission {
     pub(crate) pushes: Arc<Pool>,
     /// The proposer's last report.
     writes: Mutex<QueueStatus>,
+    /// The last report on the writes that wait for those of closed connections.
+    held_writes: Mutex<QueueStatus>,
     budget_bytes: AtomicUsize,
     command_bytes_max: AtomicUsize,
 }
@@ -81,6 +83,7 @@ impl Admission {
             reply_overdraft: Arc::default(),
             pushes: Arc::default(),
             writes: Mutex::default(),
+            held_writes: Mutex::default(),
             budget_bytes: AtomicUsize::default(),
             command_bytes_max: AtomicUsize::default(),
         };
@@ -143,9 +146,13 @@ impl Admission {
         *self.writes.locked() = status;
     }
 
+    pub(crate) fn report_held_writes(&self, status: QueueStatus) {
+        *self.held_writes.locked() = status;
+    }
+
     /// Each queue by its name in INFO, the metrics and the status.
     pub(crate) fn queues(&self) -> [(&'static str, QueueStatus); 7] {
-        let writes = *self.writes.locked();
+        let writes = self.writes.locked().merge(*self.held_writes.locked());
         [
             (
                 "request_memory",

@@ -6,8 +6,11 @@
 //! | state | reaction |
 //! | --- | --- |
 //! | the delay is high, and a client has just given up | those that can still be served in time go first |
-//! | the delay stays high: *overload* | the work of closed connections is refused |
+//! | the delay stays high, and seconds of work are queued: *overload* | the work of closed connections is refused |
 //! | it is very high, and most clients give up | new work is refused |
+//!
+//! A stall causes none of these. The queue counts only the time in which it serves, and estimates the
+//! queued work from the time that a turn has taken.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -17,14 +20,15 @@ use tokio::time::Instant;
 
 use super::limits::{
     BURST_TIME, CALM_TIME, CROWD_FACTOR, DOOR_DELAY, HIGH_DELAY, OVERLOAD_AFTER,
-    OVERLOAD_WAITERS_MIN, PATIENCE_MIN, REPORT_AFTER, TURNS_PER_ROUND, WATCH_AFTER,
+    OVERLOAD_WAITERS_MIN, PATIENCE_MIN, REORDER_AFTER, REPORT_AFTER, TURN_TIME_MAX,
+    TURNS_PER_ROUND, WATCH_AFTER,
 };
 use super::ticket::Ticket;
 
 /// Waiters of one class, oldest first.
 pub(crate) struct WaitQueue<T> {
     waiters: VecDeque<T>,
-    overload_waiters_min: usize,
+    calm_time: Duration,
     congestion: Option<Congestion>,
     /// The waiters that have been served.
     turns: u64,
@@ -35,6 +39,13 @@ pub(crate) struct WaitQueue<T> {
 struct Congestion {
     began: Instant,
     last_seen: Instant,
+    /// It ends then, unless the delay is high again.
+    ends_at: Instant,
+    last_turn_at: Instant,
+    /// The time that its turns have taken, without stalls.
+    work_time: Duration,
+    /// The queue's turns before it began.
+    earlier_turns: u64,
     is_overload: bool,
     /// How long the last client waited before it gave up, and the turn until which that counts.
     patience: Option<(Duration, u64)>,
@@ -72,16 +83,16 @@ impl QueueStatus {
 
 impl<T: AsRef<Ticket>> Default for WaitQueue<T> {
     fn default() -> Self {
-        WaitQueue::overloaded_from(OVERLOAD_WAITERS_MIN)
+        WaitQueue::calm_after(CALM_TIME)
     }
 }
 
 impl<T: AsRef<Ticket>> WaitQueue<T> {
-    /// A queue that is never overloaded with fewer than `waiters`.
-    pub(crate) fn overloaded_from(waiters: usize) -> Self {
+    /// A queue that forgets a high delay after `calm_time` without one.
+    pub(crate) fn calm_after(calm_time: Duration) -> Self {
         WaitQueue {
             waiters: VecDeque::new(),
-            overload_waiters_min: waiters,
+            calm_time,
             congestion: None,
             turns: 0,
             refused: 0,
@@ -165,8 +176,22 @@ impl<T: AsRef<Ticket>> WaitQueue<T> {
         if !fits(self.waiters.get(place)?) {
             return None;
         }
+        self.serve_at(place)
+    }
+
+    /// Removes a waiter that has been served elsewhere, and counts that as a turn.
+    pub(crate) fn remove_served(&mut self, is_served: impl FnMut(&T) -> bool) {
+        if let Some(place) = self.waiters.iter().position(is_served) {
+            self.serve_at(place);
+        }
+    }
+
+    fn serve_at(&mut self, place: usize) -> Option<T> {
         self.turns += 1;
         if let Some(congestion) = &mut self.congestion {
+            let now = Instant::now();
+            congestion.work_time += (now - congestion.last_turn_at).min(TURN_TIME_MAX);
+            congestion.last_turn_at = now;
             congestion.excess_given_up = congestion.excess_given_up.saturating_sub(1);
             congestion.unused_turns = congestion.unused_turns.saturating_sub(1);
         }
@@ -243,7 +268,7 @@ impl<T: AsRef<Ticket>> WaitQueue<T> {
 
     fn measure_at_arrival(&mut self) {
         if self.congestion.is_some() {
-            let is_crowded = self.len() >= CROWD_FACTOR * self.overload_waiters_min;
+            let is_crowded = self.len() >= CROWD_FACTOR * OVERLOAD_WAITERS_MIN;
             self.measure(if is_crowded {
                 REPORT_AFTER
             } else {
@@ -275,6 +300,10 @@ impl<T: AsRef<Ticket>> WaitQueue<T> {
         let congestion = self.congestion.get_or_insert(Congestion {
             began: now,
             last_seen: now,
+            ends_at: now,
+            last_turn_at: now,
+            work_time: Duration::ZERO,
+            earlier_turns: self.turns,
             is_overload: false,
             patience: None,
             given_up_at: None,
@@ -282,8 +311,14 @@ impl<T: AsRef<Ticket>> WaitQueue<T> {
             unused_turns: 0,
         });
         congestion.last_seen = now;
-        congestion.is_overload |= now - congestion.began >= overload_after
-            && self.waiters.len() >= self.overload_waiters_min;
+        congestion.ends_at = now + self.calm_time;
+        let turns = self.turns.saturating_sub(congestion.earlier_turns).max(1);
+        let queued_work = congestion
+            .work_time
+            .mul_f64(self.waiters.len() as f64 / turns as f64);
+        congestion.is_overload |= congestion.work_time >= overload_after
+            && queued_work >= OVERLOAD_AFTER
+            && self.waiters.len() >= OVERLOAD_WAITERS_MIN;
     }
 
     fn is_door_closed(&self) -> bool {
@@ -293,7 +328,7 @@ impl<T: AsRef<Ticket>> WaitQueue<T> {
         // The median, so that one patient client does not close the door.
         let has_waited = |waiter: &T| waiter.as_ref().arrived.elapsed() >= DOOR_DELAY;
         self.congestion.as_ref().is_some_and(is_hopeless)
-            && self.len() >= self.overload_waiters_min
+            && self.len() >= OVERLOAD_WAITERS_MIN
             && self.waiters.get(self.len() / 2).is_some_and(has_waited)
     }
 
@@ -302,12 +337,16 @@ impl<T: AsRef<Ticket>> WaitQueue<T> {
         let Some(Congestion {
             patience: Some((patience, last_turn)),
             unused_turns: 0,
+            work_time,
             ..
         }) = self.congestion
         else {
             return 0;
         };
-        if self.turns > last_turn || self.turns.is_multiple_of(TURNS_PER_ROUND) {
+        if work_time <= REORDER_AFTER
+            || self.turns > last_turn
+            || self.turns.is_multiple_of(TURNS_PER_ROUND)
+        {
             return 0;
         }
         let now = Instant::now();
@@ -324,7 +363,7 @@ impl<T: AsRef<Ticket>> WaitQueue<T> {
 
 impl Congestion {
     fn has_ended(&self) -> bool {
-        self.last_seen.elapsed() >= CALM_TIME
+        self.ends_at <= Instant::now()
     }
 
     /// Learns from a client that has closed, and cancels its work under overload.

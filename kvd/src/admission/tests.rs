@@ -200,3 +200,28 @@ async fn new_work_is_refused_when_most_clients_give_up_after_a_very_long_wait() 
     assert_eq!(count(&fates[..800], &Fate::RefusedOpen), 0);
     assert!(count(&fates, &Fate::RefusedOpen) > 100);
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_stall_neither_refuses_nor_reorders_the_work_of_clients_that_give_up() {
+    let pool = Pool::new(1);
+    let holder = pool.try_take(1);
+    let served = Cell::new(0);
+    let client = async |number: u32| {
+        sleep(number * SECOND / 60).await;
+        let (ticket, client) = client_ticket();
+        let work = async {
+            let _worker = pool.take(&ticket, 1).await.unwrap();
+            assert_eq!(served.replace(number + 1), number);
+        };
+        let give_up = async {
+            sleep(SECOND).await;
+            client.close();
+        };
+        tokio::join!(work, give_up);
+    };
+    let stall = async {
+        sleep(12 * SECOND).await;
+        drop(holder);
+    };
+    tokio::join!(stall, join_all((0..800).map(client)));
+}

@@ -7,6 +7,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use futures_util::task::AtomicWaker;
+use tokio::sync::Notify;
 use tokio::time::Instant;
 
 use super::limits::{LARGE_BYTES, WAIT_MAX};
@@ -40,6 +41,12 @@ pub(crate) struct Ticket {
     pub(crate) deadline: Instant,
     /// `None` for work that only its deadline refuses, such as the node's own.
     pub(crate) cancellation: Option<Arc<Cancellation>>,
+}
+
+impl AsRef<Ticket> for Ticket {
+    fn as_ref(&self) -> &Ticket {
+        self
+    }
 }
 
 impl Ticket {
@@ -95,6 +102,7 @@ pub(crate) struct Cancellation {
     /// A queue has counted the close.
     is_counted: AtomicBool,
     is_cancelled: AtomicBool,
+    on_cancel: Notify,
     is_watched: AtomicBool,
     connection: Arc<AtomicWaker>,
 }
@@ -119,12 +127,26 @@ impl Cancellation {
     /// Refuses the client's waiting work and its later work, so that its writes have no gap.
     pub(crate) fn cancel(&self) {
         self.is_cancelled.store(true, SeqCst);
+        self.on_cancel.notify_waiters();
+    }
+
+    /// Waits until the client's work is cancelled.
+    pub(crate) async fn cancelled(&self) {
+        let on_cancel = self.on_cancel.notified();
+        if !self.is_cancelled() {
+            on_cancel.await;
+        }
+    }
+
+    /// Undoes a cancellation by which the connection has only taken its own batch back.
+    pub(crate) fn restore(&self) {
+        self.is_cancelled.store(false, SeqCst);
     }
 
     /// Admits the work of a client again, unless it has closed.
     pub(crate) fn resume(&self) {
         if self.is_cancelled() && !self.is_closed() {
-            self.is_cancelled.store(false, SeqCst);
+            self.restore();
         }
     }
 

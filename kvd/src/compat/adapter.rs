@@ -15,13 +15,12 @@ use crate::admission::Admission;
 use crate::config::Values;
 use crate::metrics::status::Hang;
 use crate::node::{ConfigLimits, Node, ReadLevel, Reading, Status};
-use crate::outcome;
 use crate::push::Audience;
 use crate::raft::NodeId;
 use crate::raft::entry::Group;
 use crate::raft::snapshot::spool::Spool;
 use crate::server::host::{Admin, Condition, Host, HostParts, InfoSection, MemberPort};
-use crate::server::proposed::{PendingProposal, Proposed};
+use crate::server::proposed::Proposed;
 
 /// Operations that are newer than [`Service`] go to the node behind it, if there is one.
 pub(super) struct Adapter<S>(pub(super) S);
@@ -98,16 +97,10 @@ impl<S: Service> Host for Adapter<S> {
         .await
     }
 
-    /// A service takes one batch at a time, and cannot outlive this call. So only the first batch is
-    /// proposed, and the attempts behind it are refused as if there were no leader.
-    async fn propose_together(&self, groups: Vec<Group>) -> Vec<PendingProposal> {
-        let mut groups = groups.into_iter();
-        let mut outcomes = Vec::new();
-        if let Some(first) = groups.next() {
-            outcomes.push(self.propose(first).await);
-        }
-        outcomes.extend(groups.map(|_| Proposed::Failed(outcome::cluster_down().into())));
-        outcomes.into_iter().map(Proposed::into_pending).collect()
+    fn has_recent_majority(&self) -> bool {
+        self.0
+            .as_node()
+            .is_some_and(|node| node.has_recent_majority())
     }
 
     async fn ensure(&self, condition: Condition) -> Result<(), Reply> {

@@ -74,10 +74,17 @@ pub trait Io: AsyncRead + AsyncWrite + Send + Sync + Unpin {
         Ok(())
     }
 
+    /// The operating system's socket, if there is one.
+    #[doc(hidden)]
+    fn socket(&self) -> Option<std::os::fd::BorrowedFd<'_>> {
+        None
+    }
+
     /// The socket's file descriptor, for CLIENT LIST.
     #[doc(hidden)]
     fn descriptor(&self) -> Option<std::os::fd::RawFd> {
-        None
+        self.socket()
+            .map(|socket| std::os::fd::AsRawFd::as_raw_fd(&socket))
     }
 
     /// Prepares a move to another runtime: the result registers the connection with the runtime

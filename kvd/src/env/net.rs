@@ -2,7 +2,7 @@
 
 use std::io;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
-use std::os::fd::{AsRawFd as _, RawFd};
+use std::os::fd::{AsFd as _, BorrowedFd};
 use std::time::Duration;
 
 use futures_util::StreamExt as _;
@@ -192,8 +192,8 @@ impl Io for TcpStream {
         Ok(sockopt::set_socket_keepalive(self, true)?)
     }
 
-    fn descriptor(&self) -> Option<RawFd> {
-        Some(self.as_raw_fd())
+    fn socket(&self) -> Option<BorrowedFd<'_>> {
+        Some(self.as_fd())
     }
 
     fn detach(self: Box<Self>) -> Result<Detached, Stream> {

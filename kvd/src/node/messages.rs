@@ -29,7 +29,7 @@ pub(super) enum Request {
         /// No other batch waits for the response, so the leader may keep these queued. Needs level 12.
         may_wait: bool,
     },
-    /// The client of a forwarded batch has closed its connection, or is cancelled. Needs level 12.
+    /// The client of a forwarded batch has closed its connection, or is cancelled. From release 0.6.0.
     ClientGone { sequence: u64, is_cancelled: bool },
     /// Asks the leader for a read index. The sender has not voted in a term above `term`.
     Barrier { term: u64 },

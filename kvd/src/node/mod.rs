@@ -58,7 +58,6 @@ use crate::admission::Admission;
 pub use crate::compat::node::Parts;
 pub use crate::compat::settings::Settings;
 use crate::config::{Released, Values};
-use crate::env::BoxFuture;
 use crate::env::Watched as _;
 use crate::metrics::Metrics;
 use crate::metrics::shards::ShardsStatus;
@@ -176,17 +175,11 @@ impl Node {
         self.serving()?.proposer.propose(group).await
     }
 
-    /// Queues clients' batches for the same entry, and returns their outcomes.
-    pub(crate) async fn submit_together(
-        &self,
-        groups: Vec<Group>,
-    ) -> Result<Vec<BoxFuture<'static, Result<AppliedBatch, Reply>>>, Reply> {
-        let services = self.serving()?;
-        for group in &groups {
-            services.levels.check_commands(group)?;
-        }
-        self.lifecycle.mark_used();
-        Ok(services.proposer.propose_together(groups).await)
+    /// Whether a commit or a round has just shown that a majority answers.
+    pub(crate) fn has_recent_majority(&self) -> bool {
+        self.serving().is_ok_and(|services| {
+            services.core.log.standing().has_recent_majority() || services.core.alone().is_some()
+        })
     }
 
     /// Refuses the command `name` unless the cluster has feature level `level`.

@@ -192,6 +192,16 @@ impl AwaitedKeys {
         state.queues.keys().map(queue).collect()
     }
 
+    /// The databases in which a key of this name is registered.
+    pub(crate) fn databases_of(&self, key: &[u8]) -> Vec<Db> {
+        let table = self.table.locked();
+        let with_key = table
+            .keys
+            .iter()
+            .filter(|(_, by_key)| by_key.contains_key(key));
+        with_key.map(|(db, _)| *db).collect()
+    }
+
     /// Whether a key has waiters.
     pub(crate) fn is_awaited(&self, db: Db, key: &[u8]) -> bool {
         let mut table = self.table.locked();

@@ -163,7 +163,7 @@ impl GroupBuilder {
             steps: None,
             is_heavy: false,
             ticket: None,
-            waits_for_leader: true,
+            is_attempt: false,
             origin: 0,
             sequence: 0,
             precondition_count: self.precondition_count,
@@ -200,8 +200,9 @@ pub struct Group {
     pub(crate) is_heavy: bool,
     /// From its connection to the proposer. Neither logged nor forwarded.
     pub(crate) ticket: Option<Ticket>,
-    /// Otherwise it is refused where it would be held. Neither logged nor forwarded.
-    pub(crate) waits_for_leader: bool,
+    /// It begins with a blocking pop, so it is refused where it would be held for a leader. Neither
+    /// logged nor forwarded.
+    pub(crate) is_attempt: bool,
     /// The node that a client gave the batch to; 0 for none.
     pub origin: NodeId,
     /// The batch's sequence number, unique within one run of the origin node.
@@ -364,7 +365,7 @@ impl Group {
             steps,
             is_heavy: false,
             ticket: None,
-            waits_for_leader: true,
+            is_attempt: false,
             origin,
             sequence,
             precondition_count,

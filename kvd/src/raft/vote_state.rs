@@ -24,9 +24,14 @@ pub struct Standing {
     /// This node sends no entries as the leader of a term below this one.
     abdicated_below: AtomicU64,
     committed: Mutex<Option<LogId>>,
+    /// When a commit or a round of the read barrier last showed that a majority answers.
+    majority_seen_at: Mutex<Option<Instant>>,
     wanted: watch::Sender<()>,
     restraint: Mutex<Restraint>,
 }
+
+/// Enough to apply a short entry and to plan the pops that it allows.
+const RECENT_MAJORITY: Duration = Duration::from_millis(20);
 
 /// The longest that a node stays out of new elections after a wait for its disk.
 const RESTRAINT_MAX: Duration = Duration::from_secs(2);
@@ -88,7 +93,21 @@ impl Standing {
     /// Records that entries up to `id` are committed.
     pub fn note_committed(&self, id: LogId) {
         let mut committed = self.committed.locked();
-        *committed = (*committed).max(Some(id));
+        if *committed < Some(id) {
+            *committed = Some(id);
+            self.note_majority();
+        }
+    }
+
+    /// Records that a majority has just answered the leader.
+    pub(crate) fn note_majority(&self) {
+        *self.majority_seen_at.locked() = Some(Instant::now());
+    }
+
+    /// Whether this node has learnt of such an answer a moment ago.
+    pub(crate) fn has_recent_majority(&self) -> bool {
+        let seen_at = *self.majority_seen_at.locked();
+        seen_at.is_some_and(|at| at.elapsed() <= RECENT_MAJORITY)
     }
 
     /// Requests that the commit index be sent to the peers without delay.

@@ -154,6 +154,10 @@ impl CutOff {
         }
         let mut closed = 0;
         for (_, client) in self.clients.all().range(..=last_early_id) {
+            // This client cannot move, and closing its connection would only drop its writes.
+            if client.cancellation.is_closed() {
+                continue;
+            }
             client.reliance.is_stranded.store(true, SeqCst);
             // A subscriber would silently miss the other nodes' messages.
             if client.reliance.must_close() || client.kind() == ClientKind::PubSub {

@@ -10,8 +10,9 @@ use kvd_core::pubsub::Message;
 use kvd_core::rdb::export;
 use kvd_core::resp::Reply;
 use kvd_core::storage;
+use tokio::time::timeout;
 
-use super::proposed::{PendingProposal, Proposed};
+use super::proposed::Proposed;
 use super::settings::LiveSettings;
 use crate::access::Access;
 use crate::admission::Admission;
@@ -41,8 +42,8 @@ pub trait Host: Send + Sync + 'static {
 
     /// Proposes a command batch. It is held while there is no leader, and forwarded on a follower.
     async fn propose(&self, group: Group) -> Proposed;
-    /// Queues command batches in this order, for the same entry if they fit. Each has its own outcome.
-    async fn propose_together(&self, groups: Vec<Group>) -> Vec<PendingProposal>;
+    /// Whether a commit or a round of the read barrier has just shown that a majority answers.
+    fn has_recent_majority(&self) -> bool;
 
     /// A consistent view at the freshness of `level`. A local view includes at least entry `after`.
     async fn read(&self, level: ReadLevel, after: u64) -> Result<Reading, Reply>;
@@ -107,6 +108,15 @@ impl dyn Host {
     /// Learns every acknowledged change of the users, unless there is no quorum.
     pub(super) async fn refresh_users(&self) {
         drop(self.ensure(Condition::UsersRefreshed).await);
+    }
+
+    /// Returns true just after a majority has answered, or false if none does within a second.
+    pub(super) async fn confirm_majority(&self) -> bool {
+        const PATIENCE: Duration = Duration::from_secs(1);
+        self.has_recent_majority()
+            || timeout(PATIENCE, self.ensure(Condition::Quorum))
+                .await
+                .is_ok()
     }
 
     /// Reports a failure of the engine, which stops the node, and returns the client's reply.
@@ -227,6 +237,7 @@ impl Host for Node {
         fn status() -> Status;
         fn hang() -> Option<Hang>;
         fn has_failing_links() -> bool;
+        fn has_recent_majority() -> bool;
         fn feature_level() -> u16;
         fn set_backend_option(option: &str) -> Result<(), String>;
         fn client_capacity() -> usize;
@@ -245,10 +256,6 @@ impl Host for Node {
 
     async fn propose(&self, group: Group) -> Proposed {
         Proposed::by(self, group).await
-    }
-
-    async fn propose_together(&self, groups: Vec<Group>) -> Vec<PendingProposal> {
-        Proposed::together_by(self, groups).await
     }
 
     async fn read(&self, level: ReadLevel, after: u64) -> Result<Reading, Reply> {

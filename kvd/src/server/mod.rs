@@ -13,6 +13,7 @@ mod connection;
 mod constant_replies;
 mod cursors;
 mod cut_off;
+mod departed;
 mod download;
 mod first_users;
 mod handlers;

@@ -5,7 +5,6 @@ use kvd_core::command::slots::{is_misplaced, try_again};
 use kvd_core::resp::Reply;
 
 use super::host::internal;
-use crate::env::BoxFuture;
 use crate::node::{Node, Written};
 use crate::outcome::{self, Fate};
 use crate::push::ScriptReads;
@@ -28,9 +27,6 @@ pub enum Proposed {
     /// The batch is not known to be in the log.
     Failed(BatchError),
 }
-
-/// The outcome of a queued batch. Dropping it withdraws the batch, unless that has left the queue.
-pub(crate) type PendingProposal = BoxFuture<'static, Proposed>;
 
 /// Which commands of a batch were executed.
 #[derive(Debug, PartialEq)]
@@ -66,29 +62,6 @@ impl Proposed {
         let commands = group.len();
         node.submit(group)
             .map(move |applied| Self::new(applied, commands))
-    }
-
-    pub(crate) async fn together_by(node: &Node, groups: Vec<Group>) -> Vec<PendingProposal> {
-        let lengths: Vec<usize> = groups.iter().map(Group::len).collect();
-        match node.submit_together(groups).await {
-            Ok(outcomes) => outcomes
-                .into_iter()
-                .zip(lengths)
-                .map(|(outcome, commands)| {
-                    outcome
-                        .map(move |applied| Self::new(applied, commands))
-                        .boxed()
-                })
-                .collect(),
-            Err(error) => lengths
-                .iter()
-                .map(|_| Proposed::Failed(error.clone().into()).into_pending())
-                .collect(),
-        }
-    }
-
-    pub(crate) fn into_pending(self) -> PendingProposal {
-        Box::pin(std::future::ready(self))
     }
 
     /// Whether the batch is certain to stay out of the log.
@@ -159,6 +132,16 @@ impl Proposed {
 }
 
 impl BatchError {
+    /// Whether a blocking pop has stayed out of the log because it was withdrawn, or for want of a
+    /// leader. A client that still waits tries again after a new barrier.
+    pub(super) fn only_delays_attempt(&self) -> bool {
+        match self {
+            BatchError::Overloaded => true,
+            BatchError::Other(error) => *error == outcome::cluster_down(),
+            _ => false,
+        }
+    }
+
     /// What each command replies if the connection does not try again.
     pub(super) fn into_reply(self) -> Reply {
         match self {

@@ -12,6 +12,7 @@ use super::config::{Configurator, fit_maxclients};
 use super::constant_replies::ConstantReplies;
 use super::cursors::Cursors;
 use super::cut_off::CutOff;
+use super::departed::DepartedClients;
 use super::download::Downloads;
 use super::host::Host;
 use super::info::TtlSamples;
@@ -42,6 +43,7 @@ pub(crate) struct Shared {
     pub(super) logins: Arc<Logins>,
     pub(super) stats: Stats,
     pub(super) blocked: Arc<BlockedClients>,
+    pub(super) departed: Arc<DepartedClients>,
     pub(super) writer: Arc<Writer>,
     pub(super) reader: Reader,
     pub(super) operations: Operations,
@@ -91,7 +93,14 @@ impl Shared {
             clients.clone(),
             env.clone(),
         ));
-        let writer = Arc::new(Writer::new(host.clone(), blocked.clone()));
+        let departed = Arc::new(DepartedClients::new(
+            host.clone(),
+            settings.clone(),
+            clients.clone(),
+            admission.clone(),
+            scripts.clone(),
+        ));
+        let writer = Arc::new(Writer::new(host.clone(), blocked.clone(), departed.clone()));
         let replies = Arc::new(ReplyStore::new(node.reply_spool, admission.clone()));
         if let Some(spool) = replies.spool.clone() {
             host.audience().topics.backlog.spool_to(spool);
@@ -161,6 +170,7 @@ impl Shared {
             logins,
             stats,
             blocked,
+            departed,
             writer,
             reader,
             operations,

@@ -8,12 +8,15 @@ use kvd_core::keyspace::Db;
 use kvd_core::level::{DATA_TYPES_LEVEL, DOCUMENTS_LEVEL};
 use kvd_core::resp::Reply;
 
-use super::blocked::{BlockedClients, Handover};
+use super::blocked::BlockedClients;
+use super::clients::ClientEntry;
+use super::departed::{DepartedClients, Turn};
 use super::host::Host;
 use super::proposed::{BatchError, Extent, Proposed};
 use super::request::Request;
 use super::session::{Session, Watched};
 use crate::admission::WorkClass;
+use crate::outcome;
 use crate::raft::apply::scripts::rehearsal::has_scripts;
 use crate::raft::entry::{Group, GroupBuilder, Rule};
 use crate::raft::steps::{StepMark, StepMarks};
@@ -39,6 +42,7 @@ pub(super) struct LoggedRequest<'r> {
 pub(crate) struct Writer {
     host: Arc<dyn Host>,
     blocked: Arc<BlockedClients>,
+    departed: Arc<DepartedClients>,
 }
 
 impl Writer {
@@ -81,6 +85,7 @@ impl Writer {
         group.author = session.tracker.author();
         group.caller = session.script_caller(requests(logged));
         group.is_heavy = is_heavy;
+        group.is_attempt = logged[0].mark == StepMark::BeginsAttempt;
         let mut ticket = session
             .entry
             .ticket(WorkClass::of_bytes(group.bytes()), group.bytes());
@@ -95,11 +100,8 @@ impl Writer {
             group.set_divisible();
         }
         let commands = group.len();
-        let mut handover = Handover::of(&self.blocked, requests(logged));
-        let proposed = match &mut handover {
-            Some(handover) => Box::pin(handover.propose(group)).await,
-            None => self.host.propose(group).await,
-        };
+        let writes = requests(logged).filter(|request| request.spec.is_write());
+        let proposed = self.submit(&session.entry, group, writes.count()).await;
         session.record_write(proposed.index());
         let (extent, mut replies) = match proposed {
             Proposed::Executed {
@@ -118,11 +120,35 @@ impl Writer {
                 (0..commands).map(|position| selects.binary_search(&position).is_ok());
             replies.retain(|_| is_select.next() == Some(false));
         }
-        // A client may have begun to wait meanwhile.
-        if let Some(handover) = handover.or_else(|| Handover::of(&self.blocked, requests(logged))) {
-            Box::pin(handover.yield_to_waiters(session.last_write())).await;
+        if self.blocked.awaited().any() {
+            let requests: Vec<&Request> = requests(logged).collect();
+            Box::pin(
+                self.blocked
+                    .yield_after_write(&requests, session.last_write()),
+            )
+            .await;
         }
         Ok((extent, replies))
+    }
+
+    /// Proposes a batch with this many `writes`, after the earlier writes of closed connections. A
+    /// blocking pop also needs a majority that has just answered.
+    pub(super) async fn submit(
+        &self,
+        client: &Arc<ClientEntry>,
+        mut group: Group,
+        writes: usize,
+    ) -> Proposed {
+        if self.departed.any() {
+            match Box::pin(self.departed.wait_for_turn(client, group, writes)).await {
+                Turn::Propose(same) => group = *same,
+                Turn::Ended(proposed) => return proposed,
+            }
+        }
+        if group.is_attempt && !Box::pin(self.host.confirm_majority()).await {
+            return Proposed::Failed(outcome::cluster_down().into());
+        }
+        self.host.propose(group).await
     }
 }
 

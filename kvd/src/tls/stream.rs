@@ -102,8 +102,8 @@ impl Io for TlsStream {
         true
     }
 
-    fn descriptor(&self) -> Option<std::os::fd::RawFd> {
-        self.0.get_ref().0.get_ref().descriptor()
+    fn socket(&self) -> Option<std::os::fd::BorrowedFd<'_>> {
+        self.0.get_ref().0.get_ref().socket()
     }
 
     fn enable_keepalive(&self, idle: Duration) -> io::Result<()> {

@@ -4,10 +4,11 @@ use std::net::Shutdown;
 use std::time::Duration;
 
 use kvd::raft::transport::Limits;
-use kvd_tests::{Client, Node, cluster, cluster_with, leader, pause, shared, until};
+use kvd_tests::{Client, Node, cluster, leader, pause, shared, until};
 
 use crate::cluster::hazards::proxied::{SMALL_LOG, Wired};
 use crate::dialogue::{Dialogue as _, shown};
+use crate::slow::delays::{HANG, delay, delayable, release};
 
 /// The first node is the leader.
 fn with_cluster(size: usize, test: impl FnOnce(&mut [Node])) {
@@ -104,7 +105,7 @@ fn only_useful_attempts_enter_the_log() {
         assert_eq!(log_length(node), before);
         client.asks("RPUSH q x", "1");
         until_blocked(node, 199);
-        assert_eq!(log_length(node), before + 1);
+        assert_eq!(log_length(node), before + 2);
         client.asks(&format!("RPUSH q{}", " x".repeat(199)), "199");
         waiters.iter_mut().for_each(|waiter| waiter.hears("[q x]"));
         assert!(log_length(node) < before + 150, "attempts share entries");
@@ -254,7 +255,7 @@ fn a_stored_timeout_ends_every_try_of_its_request() {
         let before = log_length(&nodes[0]);
         client.asks("RPUSH q x", "1");
         younger.hears("[q x]");
-        assert_eq!(log_length(&nodes[0]), before + 1);
+        assert_eq!(log_length(&nodes[0]), before + 2);
         client.asks(&format!("{once} BLPOP q 600"), "*nil");
     });
 }
@@ -433,18 +434,20 @@ fn a_pipelined_pop_does_not_pass_an_older_waiter() {
 fn a_half_closed_client_gets_the_jobs_of_a_slow_commit() {
     let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
-    let nodes = cluster_with(temp.path(), &["redb"; 2], &["--election-timeout", "10s"]);
-    let mut client = nodes[0].client();
+    let mut node = delayable(Node::new(temp.path(), "node0", "redb"));
+    node.start();
+    let mut client = node.client();
     client.asks("RPUSH q a b", "2");
-    let before = log_length(&nodes[0]);
-    nodes[1].pause();
+    let proposed = || node.info_number("raft_proposed_commands");
+    let before = proposed();
+    delay(&node, "sync", HANG, "groups/0/log");
     client.say("BLPOP q 0; BLPOP q 0");
-    until("the pops are in the log", || log_length(&nodes[0]) > before);
+    until("the pops are in the log", || proposed() > before);
     client.split_writer().shutdown(Shutdown::Write).unwrap();
     pause(
         "longer than the grace of a closed client",
         Duration::from_millis(1500),
     );
-    nodes[1].resume();
+    release(&node);
     client.hears("[q a]; [q b]");
 }

@@ -147,7 +147,7 @@ fn a_keyspace_event_does_not_overtake_an_earlier_message() {
 }
 
 #[test]
-fn a_job_reaches_its_worker_in_the_entry_of_its_push() {
+fn a_job_reaches_its_worker_in_the_entry_after_its_push() {
     let script = r#"EVAL "return redis.call('zadd',KEYS[1],1,'j')" 1 z"#;
     let read_group = "XREADGROUP GROUP g c BLOCK 0 STREAMS s >";
     on_leader_and_follower(&[], |leader, node| {
@@ -175,14 +175,14 @@ fn a_job_reaches_its_worker_in_the_entry_of_its_push() {
                 client.asks("EXISTS q z", "0");
                 worker.hears(job);
             });
-            assert_eq!(entries, 1, "{wait}");
+            assert_eq!(entries, 2, "{wait}");
             until_blocked(node, 0);
         }
     });
 }
 
 #[test]
-fn waiters_keep_their_order_when_a_write_brings_less_or_more_than_expected() {
+fn waiters_keep_their_order_when_a_write_brings_no_job_or_several() {
     on_leader_and_follower(&[], |leader, node| {
         let mut workers: Vec<Client> = (0..5).map(|_| blocked(node, "BLPOP q 0")).collect();
         let mut client = node.client();
@@ -192,10 +192,8 @@ fn waiters_keep_their_order_when_a_write_brings_less_or_more_than_expected() {
             "OK; QUEUED; QUEUED; [1 OK]",
         );
         client.asks("DEL q", "1");
-        assert_eq!(
-            logged_by(leader, || client.asks("RPUSH q 0 1", "2")),
-            [1, 3]
-        );
+        let [_, commands] = logged_by(leader, || client.asks("RPUSH q 0 1", "2"));
+        assert_eq!(commands, 3);
         client.asks(
             r#"EVAL "return redis.call('rpush',KEYS[1],2,3,4)" 1 q"#,
             "3",
@@ -205,24 +203,6 @@ fn waiters_keep_their_order_when_a_write_brings_less_or_more_than_expected() {
             worker.hears(&format!("[q {n}]"));
         }
     });
-}
-
-#[test]
-fn an_attempt_on_a_job_that_is_there_needs_no_barrier() {
-    let _shared = shared();
-    let temp = tempfile::tempdir().unwrap();
-    let nodes = cluster_with(temp.path(), &["redb"; 2], &["--election-timeout", "5s"]);
-    let first = leader(&nodes);
-    let mut client = nodes[first].client();
-    client.asks("RPUSH q j", "1");
-    let before = nodes[first].info_number("raft_proposed_commands");
-    nodes[1 - first].pause();
-    client.say("BRPOP q 0");
-    until("the attempt is appended", || {
-        nodes[first].info_number("raft_proposed_commands") > before
-    });
-    nodes[1 - first].resume();
-    client.hears("[q j]");
 }
 
 #[test]
@@ -317,16 +297,32 @@ fn a_later_command_of_the_pipeline_finds_the_job_gone() {
     on_leader_and_follower(&[], |leader, node| {
         let mut client = node.client();
         for (requests, replies, entries) in [
-            ("RPUSH q j; LLEN q; LRANGE q 0 -1", "1; 0; []", 1),
-            ("MULTI; RPUSH q j; EXEC; DEL q", "OK; QUEUED; [1]; 0", 2),
-            ("RPUSH q j; PUBLISH c m; LPOP q", "1; 0; nil", 2),
+            ("RPUSH q j; LLEN q; LRANGE q 0 -1", "1; 0; []", 2),
+            ("MULTI; RPUSH q j; EXEC; DEL q", "OK; QUEUED; [1]; 0", 3),
+            ("RPUSH q j; PUBLISH c m; LPOP q", "1; 0; nil", 3),
+            ("RPUSH q j; LTRIM q 0 9; SET a 1", "1; OK; OK", 3),
+            ("RPUSH q j; DEL spare", "1; 0", 3),
             (
-                "RPUSH q j; LTRIM q 0 9; LLEN other; SET a 1",
-                "1; OK; 0; OK",
-                1,
+                "SELECT 1; RPUSH q j; MOVE q 0; SELECT 0; DEL q",
+                "OK; 1; 1; OK; 0",
+                3,
             ),
+            (
+                "SELECT 1; RPUSH q j; SWAPDB 0 1; SELECT 0; DEL q",
+                "OK; 1; OK; OK; 0",
+                3,
+            ),
+            // Only the pop needs a further entry after these.
+            ("RPUSH q j; LLEN other; SET a 1", "1; 0; OK", 2),
+            ("LTRIM q 0 9; LPOP q; DEL q; RPUSH q j", "OK; nil; 0; 1", 2),
+            (
+                r#"EVAL "return redis.call('rpush',KEYS[1],'j')" 1 q; EVAL "return 2" 1 q"#,
+                "1; 2",
+                2,
+            ),
+            ("RPUSH q j; MULTI; RPUSH q k; EXEC", "1; OK; QUEUED; [2]", 2),
         ] {
-            let mut worker = blocked(node, "BLPOP q 0");
+            let mut worker = blocked(node, "BLPOP q spare 0");
             assert_eq!(
                 entries_of(leader, || client.asks(requests, replies)),
                 entries,
@@ -335,14 +331,8 @@ fn a_later_command_of_the_pipeline_finds_the_job_gone() {
             worker.hears("[q j]");
             until_blocked(node, 0);
         }
-        let _workers: Vec<Client> = (0..5).map(|_| blocked(node, "BLPOP q 0")).collect();
-        let entries = entries_of(leader, || {
-            client.say(&["RPUSH q j; LLEN q"; 5].join("; "));
-            for _ in 0..10 {
-                assert!(!client.receive().unwrap().is_error());
-            }
-        });
-        assert_eq!(entries, 2);
+        let _mover = blocked(node, "BLMOVE new done LEFT LEFT 0");
+        client.asks("RPUSH new j; LPOP done", "1; j");
     });
 }
 

@@ -70,10 +70,11 @@ fn storm(node: &Node, command: &[&str], writes: usize, meanwhile: impl FnOnce())
         until("the status names the overload", || {
             status(node).contains("is overloaded: its queue for")
         });
-        meanwhile();
+        // Until then, a light client waits for the closed connections' writes to its keys.
         until("closed connections are refused", || {
             stat("failed_calls") > CLIENTS
         });
+        meanwhile();
     });
     let executed = || stat("calls").saturating_sub(stat("failed_calls"));
     let before = executed();
@@ -114,6 +115,7 @@ fn a_storm_of_set_operations_ends_with_its_clients() {
         light_client_is_served(&node)
     });
     assert!(item(&node, "queuestat_writes", "refused") > 0.0);
+    node.await_log("dropped the writes of closed connections");
     assert_fits(&node, "SUNIONSTORE");
 }
 

@@ -229,8 +229,8 @@ impl Blocking {
         })
     }
 
-    /// Whether a view, which may be stale, has something that this command would take.
-    pub fn is_promising(&self, view: &View<'_>) -> Result<bool, Failure> {
+    /// Whether a view has something that this command would take.
+    fn is_promising(&self, view: &View<'_>) -> Result<bool, Failure> {
         match self.form {
             Form::Read => Ok(false),
             Form::GroupRead(_) => Ok(stream::deliverable(&slices(&self.args), view)? > 0),
@@ -245,18 +245,9 @@ impl Blocking {
         }
     }
 
-    /// The attempt on all its keys.
-    pub fn whole_attempt(&self) -> Vec<Bytes> {
-        [&self.once[..], &self.args].concat()
-    }
-
-    /// The attempt to put behind a write to the key at `position` of its [`queues`](Self::queues).
-    pub fn attempt_after_write(&self, position: usize) -> Vec<Bytes> {
-        // The write may also fill a key that the client prefers.
-        if self.kind() != Kind::Stream && self.spec.is_cheap(self.args.len()) {
-            return self.whole_attempt();
-        }
-        [&self.once[..], &self.narrowed(self.keys.start + position)].concat()
+    /// Whether an attempt tries all its keys. Its result then does not depend on the view behind it.
+    pub fn is_whole(&self, attempt: &[Bytes]) -> bool {
+        attempt.len() == self.once.len() + self.args.len()
     }
 
     /// Whether nothing is left for the queue at `position` of its [`queues`](Self::queues). A failure
@@ -278,8 +269,8 @@ impl Blocking {
             if *supply == 0 {
                 continue;
             }
-            let args = self.narrowed(at);
             if self.form == Form::Read {
+                let args = self.narrowed(at);
                 match self.read(&slices(&args), view, BUILT_REPLY_BYTES_MAX)? {
                     Step::Wait => continue,
                     Step::Reply(reply) if reply.is_error() => return Ok(self.attempt(&args)),
@@ -294,7 +285,7 @@ impl Blocking {
                 return Err(keyspace::Failure::WrongType.into());
             }
             *supply = supply.saturating_sub(self.demand()?);
-            return Ok(self.attempt(&args));
+            return Ok(self.attempt(&self.without_other_types(at, view)?));
         }
         Ok(Step::Wait)
     }
@@ -364,17 +355,36 @@ impl Blocking {
         }
     }
 
-    /// The command with only the key at `at`, since the others may have changed their types.
+    /// The read of only the stream at `at`, since the other keys may have changed their types.
     fn narrowed(&self, at: usize) -> Vec<Bytes> {
-        let tail = match self.kind() {
-            Kind::Stream => &self.args[at + self.keys.len()..][..1],
-            _ => &self.args[self.keys.end..],
-        };
-        let mut args = [&self.args[..self.keys.start], &self.args[at..=at], tail].concat();
-        if let Form::MultiPop(_) = self.form {
-            args[2] = "1".into();
+        let id = &self.args[at + self.keys.len()..][..1];
+        [&self.args[..self.keys.start], &self.args[at..=at], id].concat()
+    }
+
+    /// The command with all its keys, except those before `at` that now have another type. A waiter
+    /// ignores such a key, but the command would fail on it.
+    fn without_other_types(&self, at: usize, view: &View<'_>) -> Result<Vec<Bytes>, Failure> {
+        if self.kind() == Kind::Stream {
+            // A group's reader fails on any stream that is gone, also on a later one.
+            let is_intact = stream::useful_attempts(&slices(&self.args), view).is_ok();
+            return Ok(if is_intact {
+                self.args.clone()
+            } else {
+                self.narrowed(at)
+            });
         }
-        args
+        let mut args = self.args[..self.keys.start].to_vec();
+        for key in &self.args[self.keys.start..at] {
+            if view.kind(key)?.is_none_or(|kind| kind == self.kind()) {
+                args.push(key.clone());
+            }
+        }
+        if let Form::MultiPop(_) = self.form {
+            let left_out = at - args.len();
+            args[2] = (self.keys.len() - left_out).to_string().into();
+        }
+        args.extend_from_slice(&self.args[at..]);
+        Ok(args)
     }
 
     fn attempt(&self, args: &[Bytes]) -> Step {

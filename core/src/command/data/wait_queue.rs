@@ -1,8 +1,9 @@
-//! The queues in which blocked clients wait, and what a write is likely to bring them.
+//! The queues in which blocked clients wait, and what a command means for them.
 
 use bytes::Bytes;
 
-use crate::command::{Flags, Spec};
+use crate::command::table::key_flags::KeyFlags;
+use crate::command::{Flags, Role, Spec};
 use crate::keyspace::Db;
 use crate::keyspace::types::stream::Id;
 
@@ -37,38 +38,67 @@ pub struct Queue {
     pub interest: Interest,
 }
 
-/// The column for the most elements that a write adds to its key.
+/// The column for how a write can serve a waiter, where the flags of its keys do not say so.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Pushes {
-    One,
-    /// One for each argument after the key.
-    Arguments,
-    /// One for each two of them.
-    Pairs,
+pub(crate) enum Serves {
+    ByAdding,
+    /// It adds an entry, and has options that trim the stream.
+    ByAppending,
+    /// It makes existing entries available to a consumer group.
+    ByReleasing,
+    /// It may bring a key into another database.
+    AcrossDatabases,
 }
 
-/// What a write may add to each of its keys. A wrong guess costs only time.
-#[derive(Clone, Copy)]
-pub struct ExpectedElements {
-    pub count: usize,
-    /// It cannot add more.
-    pub is_limit: bool,
+/// What a command does with one key, as far as the key's waiters are concerned.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum KeyUse {
+    /// It may add elements, and neither returns nor removes any.
+    OnlyAdds,
+    /// It may provide elements, and may also read or remove some.
+    MayProvide,
+    /// It cannot serve a waiter.
+    ProvidesNothing,
 }
 
-impl ExpectedElements {
-    /// Without the column, a write that may grow the data counts as one element, as does a script.
-    pub fn of(spec: &Spec, args: &[&[u8]]) -> Self {
-        let pushes = spec.behaviour().pushes;
-        let after_key = args.len().saturating_sub(2);
-        let count = match pushes {
-            Some(Pushes::One) => 1,
-            Some(Pushes::Arguments) => after_key,
-            Some(Pushes::Pairs) => after_key / 2,
-            None => usize::from(spec.has(Flags::DENYOOM) || spec.has(Flags::INTERPRETED)),
-        };
-        ExpectedElements {
-            count,
-            is_limit: pushes.is_some(),
+/// The keys that a command names, with their uses.
+pub fn key_uses<'a>(
+    spec: &'a Spec,
+    args: &'a [&'a [u8]],
+) -> impl Iterator<Item = (&'a [u8], KeyUse)> {
+    spec.keys_with_flags(args)
+        .filter_map(move |(at, flags)| Some((*args.get(at)?, key_use(spec, args, flags))))
+}
+
+fn key_use(spec: &Spec, args: &[&[u8]], flags: KeyFlags) -> KeyUse {
+    let may_grow = spec.has(Flags::DENYOOM) || spec.has(Flags::INTERPRETED);
+    match spec.behaviour().serves {
+        _ if !spec.is_write() || !flags.writes() || flags == KeyFlags::POP => {
+            KeyUse::ProvidesNothing
         }
+        Some(Serves::ByAppending) if may_trim(args) => KeyUse::MayProvide,
+        Some(Serves::ByAdding | Serves::ByAppending) => KeyUse::OnlyAdds,
+        Some(Serves::ByReleasing | Serves::AcrossDatabases) => KeyUse::MayProvide,
+        None if flags == KeyFlags::ADD => KeyUse::OnlyAdds,
+        None if flags.overwrites() || may_grow => KeyUse::MayProvide,
+        None => KeyUse::ProvidesNothing,
     }
+}
+
+/// A field with the name of an option counts too, which costs at most a commit.
+fn may_trim(args: &[&[u8]]) -> bool {
+    args.iter()
+        .any(|arg| arg.eq_ignore_ascii_case(b"MAXLEN") || arg.eq_ignore_ascii_case(b"MINID"))
+}
+
+/// Whether a command's keys may be in any database.
+pub fn crosses_databases(spec: &Spec) -> bool {
+    spec.behaviour().serves == Some(Serves::AcrossDatabases)
+}
+
+/// Whether a read or a write may use keys that it does not name, as a script or a flush does.
+pub fn may_use_any_key(spec: &Spec, args: &[&[u8]]) -> bool {
+    spec.has(Flags::INTERPRETED)
+        || spec.is(Role::Sort)
+        || spec.all_key_positions(args).next().is_none() && !spec.has(Flags::ABOUT_TOKENS)
 }

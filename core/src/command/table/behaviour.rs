@@ -3,7 +3,7 @@
 use super::columns::Hook;
 use crate::command::data::blocking::Form;
 use crate::command::data::search::query::QueryFn;
-use crate::command::data::wait_queue::Pushes;
+use crate::command::data::wait_queue::Serves;
 use crate::command::replicated::acl::Categories;
 use crate::command::replicated::eval::ScriptOperation;
 use crate::command::{Action, Effect, Flags, Spec, args};
@@ -21,7 +21,7 @@ pub(crate) struct Behaviour {
     /// The feature level of a request, where its options may need more than the row's.
     pub(crate) level_by_args: Option<Hook<fn(&[&[u8]]) -> u16>>,
     pub(crate) blocking: Option<Form>,
-    pub(crate) pushes: Option<Pushes>,
+    pub(crate) serves: Option<Serves>,
     script: Option<ScriptOperation>,
     /// The function of a read that is never logged.
     pub(crate) query: Option<Hook<QueryFn>>,
@@ -80,7 +80,7 @@ impl Behaviour {
         logged: None,
         level_by_args: None,
         blocking: None,
-        pushes: None,
+        serves: None,
         script: None,
         query: None,
         channels: Channels::None,
@@ -126,8 +126,8 @@ impl Spec {
         self.flags(Flags::BLOCKING)
     }
 
-    pub(crate) const fn pushes(mut self, pushes: Pushes) -> Spec {
-        self.flags.traits.behaviour.pushes = Some(pushes);
+    pub(crate) const fn serves(mut self, serves: Serves) -> Spec {
+        self.flags.traits.behaviour.serves = Some(serves);
         self
     }
 

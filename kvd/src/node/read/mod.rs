@@ -265,6 +265,7 @@ impl Barrier {
             match self.core.leadership() {
                 Leadership::Mine { .. } => {
                     if let Some(point) = self.confirm(None).await {
+                        self.core.log.standing().note_majority();
                         return point;
                     }
                 }
@@ -279,6 +280,7 @@ impl Barrier {
                         _ = leadership.changed() => continue,
                     };
                     if let Ok(Response::Barrier { index, time_ms }) = answer {
+                        self.core.log.standing().note_majority();
                         return ReadPoint { index, time_ms };
                     }
                 }

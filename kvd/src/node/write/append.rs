@@ -87,11 +87,16 @@ impl Proposer {
                 .computed
                 .map(|computed| (computed, prepared.index, took));
         }
-        let commands: usize = jobs.iter().map(|job| job.group.len()).sum();
-        self.metrics.entry(commands as u64);
         let size = groups.iter().map(Group::bytes).sum();
         let encode = move || entry::encode_with_header(header, &groups);
         let bytes = on_worker_if_large(&*self.core.env.workers, size, encode).await;
+        if !self.forwarded_attempts.end_withdrawals(&jobs) {
+            // The next entry leaves the withdrawn pop out. Scripts may have seen its effect.
+            self.push_back_to_front(jobs);
+            return None;
+        }
+        let commands: usize = jobs.iter().map(|job| job.group.len()).sum();
+        self.metrics.entry(commands as u64);
         let now = Instant::now();
         let phases = self.core.log.phases();
         if let Some(oldest) = jobs.iter().map(|job| job.ticket.arrived).min() {

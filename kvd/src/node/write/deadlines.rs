@@ -4,6 +4,8 @@
 //! has the write timeout to commit, after which its outcome is unknown. Time spent behind a slow
 //! script, a long apply or a throttled engine does not count for a queued batch. A committed entry has
 //! no deadline, since its client must get what it has popped.
+//!
+//! The write of a closed connection outlasts any stall, as long as there is a leader.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard, Weak};
@@ -122,7 +124,7 @@ impl Proposer {
         self.in_flight
             .expire(now, self.core.vitals.sidelined().is_some());
         self.parked
-            .expire(|job| job.hold_until + write_timeout <= now);
+            .expire(|job| job.hold_until + write_timeout <= now && !job.is_unattended());
         self.expire_queued();
         self.review_queue();
     }
@@ -147,13 +149,16 @@ impl Proposer {
             _ => self.forwards.is_reached(),
         };
         if has_leader && let Some(busy) = busy {
-            reject(self.extract_queued(|job| !job.waits_for_scripts()), &busy);
+            // A further script may be the same endless one, from a client that has tried again.
+            let stays =
+                |job: &Job| job.waits_for_scripts() || job.is_unattended() && !job.has_scripts;
+            reject(self.extract_queued(|job| !stays(job)), &busy);
         }
         refuse(self.extract_queued(|job| {
             if !has_leader {
-                return job.hold_until <= now || job.term.is_some();
+                return !job.may_be_held(now);
             }
-            if is_held_up {
+            if is_held_up || job.is_unattended() {
                 job.hold_until = now + self.core.settings.hold;
             }
             job.hold_until + self.core.settings.write_timeout <= now

@@ -2,24 +2,22 @@
 //! changes first, the follower learns their outcomes from its own log.
 //!
 //! Forwarded batches wait in the leader's queue like its own. A long one that has to wait is sent again
-//! in a request of its own. The follower reports a client that has gone meanwhile.
+//! in a request of its own. The follower reports a client that has gone meanwhile (see `withdrawal`).
 
 use std::collections::HashMap;
-use std::convert::Infallible;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use futures_util::future::join_all;
 use kvd_core::level::{CHECKED_FORWARD_LEVEL, STEPS_LEVEL};
 use kvd_core::lock::Locked as _;
 use kvd_core::planted;
 use kvd_core::resp::Reply;
 use tokio::sync::{OwnedSemaphorePermit, oneshot};
-use tokio::time::{Instant, sleep, sleep_until};
+use tokio::time::{Instant, sleep_until};
 
+use super::withdrawal::report_gone_clients;
 use super::{Job, Outcome};
-use crate::admission::limits::WAKE_INTERVAL;
 use crate::env::{self, BoxFuture, Watched as _};
 use crate::node::core::{AskError, Leadership};
 use crate::node::messages::{Request, Response};
@@ -27,12 +25,10 @@ use crate::node::types::Written;
 use crate::node::write::Proposer;
 use crate::outcome;
 use crate::raft::apply::entries::outcome::AppliedBatch;
+use crate::raft::apply::fetch::starts_with_blocking;
 use crate::raft::entry::Group;
 use crate::raft::large::{extra_commit_time, on_worker_if_large};
 use crate::raft::{Member, NodeId};
-
-/// The most reports of gone clients that one request has in flight.
-const REPORTS_MAX: usize = 32;
 
 /// The member that batches are forwarded to.
 pub(super) struct Leader {
@@ -101,7 +97,8 @@ impl Proposer {
         // The follower needs a definite answer before its own deadline.
         let deadline = Instant::now() + self.forward_patience() - self.core.settings.write_timeout;
         let mut jobs = Vec::with_capacity(groups.len());
-        let queue = |group: Group| {
+        let queue = |mut group: Group| {
+            group.is_attempt = starts_with_blocking(&group);
             let commands = group.len().max(1);
             let (mut job, outcome) = Job::new(group, Duration::ZERO);
             job.ticket.deadline = deadline;
@@ -115,6 +112,7 @@ impl Proposer {
             (outcome, commands)
         };
         let waits: Vec<_> = groups.into_iter().map(queue).collect();
+        let _registered = self.forwarded_attempts.register(&jobs);
         self.push_all(jobs);
         let mut written = Vec::with_capacity(waits.len());
         let (mut refused, mut unknown) = (false, false);
@@ -136,13 +134,16 @@ impl Proposer {
         }
     }
 
-    /// Marks the ticket of a batch from `origin`. The answer is a refusal if the batch is not queued now.
+    /// Marks the ticket of a batch from `origin`. The answer is a refusal if that may be too late.
     pub(in crate::node) fn client_gone(
         &self,
         origin: NodeId,
         sequence: u64,
         is_cancelled: bool,
     ) -> Response {
+        if is_cancelled && self.forwarded_attempts.withdraw(origin, sequence) {
+            return Response::Reply(Reply::Ok);
+        }
         let queue = self.queue.locked();
         let job = queue
             .iter()
@@ -156,41 +157,6 @@ impl Proposer {
             client.close();
         }
         Response::Reply(Reply::Ok)
-    }
-
-    /// Reports to the leader when clients of these forwarded batches close or are cancelled.
-    async fn report_gone_clients(&self, leader: &Leader, jobs: &[Job]) -> Infallible {
-        let mut known = vec![None; jobs.len()];
-        loop {
-            sleep(WAKE_INTERVAL).await;
-            let mut reports = Vec::new();
-            for (job, known) in jobs.iter().zip(&mut known) {
-                job.ticket.watch_client();
-                let is_cancelled = job.ticket.is_cancelled();
-                let is_news =
-                    (is_cancelled || job.ticket.is_closed()) && *known != Some(is_cancelled);
-                if is_news
-                    && reports.len() < REPORTS_MAX
-                    && self.core.feature_level() >= STEPS_LEVEL
-                {
-                    reports.push(async move {
-                        let request = Request::ClientGone {
-                            sequence: job.group.sequence,
-                            is_cancelled,
-                        };
-                        let deadline = Instant::now() + self.core.peer_timeout();
-                        if let Ok(Response::Reply(_)) = self
-                            .core
-                            .ask(leader.id, &leader.member, &request, deadline)
-                            .await
-                        {
-                            *known = Some(is_cancelled);
-                        }
-                    });
-                }
-            }
-            join_all(reports).await;
-        }
     }
 
     /// How long a follower waits for the response of a leader that enforces deadlines.
@@ -256,7 +222,7 @@ impl Proposer {
             biased;
             outcomes = &mut asked => outcomes,
             () = next_leader => Vec::new(),
-            never = self.report_gone_clients(&leader, &jobs) => match never {},
+            never = report_gone_clients(&self.core, &leader, &mut jobs) => match never {},
         };
         drop(permit);
         let (mut answered, mut late) = (answered.into_iter(), Vec::new());
@@ -325,9 +291,9 @@ impl Proposer {
         self.origins.waiting.locked().remove(&job.group.sequence);
         match outcome {
             Outcome::Refused => {
-                // The time that its script ran on the leader was no wait for a leader.
+                // The time that its script ran, or that the leader stalled, was no wait for a leader.
                 let is_over = job.hold_until <= Instant::now();
-                if is_over && !job.is_renewed && job.has_scripts {
+                if is_over && !job.is_renewed && (job.has_scripts || job.is_unattended()) {
                     job.hold_until += sent.at.elapsed();
                     job.is_renewed = true;
                 }

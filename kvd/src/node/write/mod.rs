@@ -14,6 +14,8 @@
 //! Scripts run before the append (see `scripts`), possibly while the previous entry commits (see
 //! `pipeline`).
 //!
+//! A blocking pop is never held, and can be withdrawn until its append (see `withdrawal`).
+//!
 //! A batch is done if its entry was applied here or answered by the leader. It may be proposed
 //! again only if it was refused before the append, or if apply found it void or deferred it (see
 //! `apply::entries::outcome`). Any other outcome is unknown and never retried.
@@ -29,6 +31,7 @@ mod pipeline;
 mod queue;
 mod runner;
 mod scripts;
+mod withdrawal;
 
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
@@ -55,13 +58,13 @@ use self::pipeline::{Pipeline, Predecessors};
 use self::queue::JobQueue;
 pub(super) use self::runner::ScriptRunner;
 use self::scripts::ScriptClock;
+use self::withdrawal::ForwardedAttempts;
 use super::core::{Core, Leadership};
 use super::peer::publish::Publisher;
 use super::setup::NodeMetrics;
 use super::time::Timekeeper;
 use crate::access::Access;
 use crate::admission::{Admission, Ticket, WorkClass};
-use crate::env::BoxFuture;
 use crate::raft::apply::costs::BatchKind;
 use crate::raft::apply::entries::outcome::AppliedBatch;
 use crate::raft::apply::fetch::starts_with_blocking;
@@ -117,7 +120,7 @@ pub(super) struct Job {
     shares_response: bool,
     /// It was forwarded in one of the few requests that its follower's short batches need.
     blocks_follower: bool,
-    /// The hold has been started again after a slow script.
+    /// The hold has been started again after a long wait on the leader.
     is_renewed: bool,
     done: oneshot::Sender<Outcome>,
 }
@@ -155,6 +158,21 @@ impl Job {
     fn finish(self, outcome: Outcome) {
         // The client may have disconnected.
         drop(self.done.send(outcome));
+    }
+
+    /// Whether it is a blocking pop that its client no longer wants.
+    fn is_withdrawn(&self) -> bool {
+        self.group.is_attempt && (self.ticket.is_cancelled() || self.done.is_closed())
+    }
+
+    /// Whether an error would lose this write, because its client has left and cannot repeat it.
+    fn is_unattended(&self) -> bool {
+        self.ticket.is_closed() && !self.group.is_attempt
+    }
+
+    /// Whether it may still wait for a leader.
+    fn may_be_held(&self, now: Instant) -> bool {
+        self.hold_until > now && self.term.is_none() && !self.group.is_attempt
     }
 
     /// Whether this is a step of a membership change or other bookkeeping, which never gets BUSY.
@@ -195,6 +213,8 @@ pub(super) struct Proposer {
     #[new(value = "FlightLimit::of_forwards()")]
     forwards: FlightLimit,
     origins: Arc<Origins>,
+    #[new(default)]
+    forwarded_attempts: ForwardedAttempts,
     #[new(default)]
     in_flight: InFlight,
     #[new(default)]
@@ -283,35 +303,8 @@ impl Proposer {
         self.wait_for(outcome).await
     }
 
-    /// Queues batches in one step, so that they share an entry if they fit. Dropping the outcome of
-    /// one withdraws it, unless it has left the queue.
-    pub(super) async fn propose_together(
-        self: &Arc<Self>,
-        groups: Vec<Group>,
-    ) -> Vec<BoxFuture<'static, Result<AppliedBatch, Reply>>> {
-        let mut fetched = self.fetch(&groups[..1]).await;
-        let mut jobs = Vec::new();
-        let mut outcomes = Vec::<BoxFuture<'static, _>>::new();
-        for group in groups {
-            let (job, outcome) = self.client_job(group);
-            jobs.extend(self.unless_sent_alone(job));
-            let this = self.clone();
-            let pinned = std::mem::take(&mut fetched);
-            outcomes.push(Box::pin(async move {
-                let _pinned = pinned;
-                this.wait_for(outcome).await
-            }));
-        }
-        self.push_all(jobs);
-        outcomes
-    }
-
     fn client_job(&self, group: Group) -> (Job, oneshot::Receiver<Outcome>) {
-        let hold = if group.waits_for_leader {
-            self.core.settings.hold
-        } else {
-            Duration::ZERO
-        };
+        let hold = self.core.settings.hold;
         let (mut job, outcome) = Job::new(group, hold);
         // Otherwise the deadlines of large requests would add up, as each waits for another's memory.
         if self.is_failing.load(Relaxed) {
@@ -497,7 +490,7 @@ impl Proposer {
         }
         let now = Instant::now();
         let (held, expired): (Vec<_>, Vec<_>) =
-            own.into_iter().partition(|job| job.hold_until > now);
+            own.into_iter().partition(|job| job.may_be_held(now));
         refuse(expired);
         *self.again_at.locked() = Some(now + RETRY_AFTER);
         self.push_back_to_front(held);

@@ -13,26 +13,16 @@ use tokio::time::Instant;
 
 use super::heavy::{LongAllowance, LongEntry};
 use super::{ENTRY_BYTES_MAX, ENTRY_COMMANDS_MAX, Job, Outcome, Proposer, reject};
-use crate::admission::limits::{
-    HIGH_DELAY, LARGE_BYTES, LONG_WRITE_TIME, LONG_WRITES_IN_FLIGHT, OVERLOAD_SHORT_WRITES_MIN,
-};
+use crate::admission::limits::{HIGH_DELAY, LARGE_BYTES, LONG_WRITE_TIME, LONG_WRITES_IN_FLIGHT};
 use crate::admission::{WaitQueue, WorkClass};
 use crate::outcome;
 use crate::raft::apply::costs::BatchKind;
 use crate::raft::apply::entries::outcome::{AppliedBatch, BatchOutcome};
 
+#[derive(Default)]
 pub(super) struct JobQueue {
     short: WaitQueue<Job>,
     long: WaitQueue<Job>,
-}
-
-impl Default for JobQueue {
-    fn default() -> Self {
-        JobQueue {
-            short: WaitQueue::overloaded_from(OVERLOAD_SHORT_WRITES_MIN),
-            long: WaitQueue::default(),
-        }
-    }
 }
 
 impl JobQueue {
@@ -141,6 +131,11 @@ impl Proposer {
             if !has_leader {
                 class.excuse_delay();
             }
+            // A withdrawal is no refusal, so the queue must not count it.
+            reject(
+                class.extract(|job| job.is_withdrawn()),
+                &outcome::overloaded(),
+            );
             reject(class.review(), &outcome::overloaded());
             class.extract(|job| job.done.is_closed());
         }

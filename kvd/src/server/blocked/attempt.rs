@@ -3,9 +3,10 @@
 use std::sync::Arc;
 
 use kvd_core::command::data::blocking::came_too_late;
+use tokio::time::timeout;
 
 use super::waiter::AttemptBasis;
-use super::{BlockedClients, Served, Waiter};
+use super::{BlockedClients, RETRY_AFTER, Served, Waiter};
 use crate::server::proposed::{BatchError, Proposed};
 
 /// Dropping it ends the attempt, and signals the waiter's keys again.
@@ -16,8 +17,6 @@ pub(super) struct WaiterAttempt {
     /// `None` after a miss.
     served: Option<Served>,
     was_refused: bool,
-    /// No other waiter can gain from its outcome.
-    is_settled: bool,
 }
 
 impl WaiterAttempt {
@@ -27,7 +26,7 @@ impl WaiterAttempt {
         waiter: &Arc<Waiter>,
         basis: AttemptBasis,
     ) -> Option<Self> {
-        if !waiter.begin_attempt(basis) {
+        if !waiter.begin_attempt() {
             // No change of the key will signal a share that stays unused.
             if !waiter.has_share() {
                 blocked.awaited().signal_queues(waiter.queues(), u64::MAX);
@@ -40,34 +39,28 @@ impl WaiterAttempt {
             basis,
             served: None,
             was_refused: false,
-            is_settled: false,
         })
     }
 
     /// Waits for the outcome. Returns whether it may have left something for other waiters.
     pub(super) async fn finish(mut self, proposal: impl Future<Output = Proposed>) -> bool {
-        let proposed = tokio::select! {
-            biased;
-            // The proposer skips a dropped proposal that it has not appended or forwarded yet.
-            () = self.waiter.gone() => return true,
-            proposed = proposal => proposed,
-        };
+        let proposed = proposal.await;
         self.blocked.note_applied(proposed.index());
-        self.was_refused = match self.basis {
-            // As in Redis, a slow script does not end a wait. The proposer paces the next attempts.
-            AttemptBasis::Barrier => matches!(
-                proposed,
-                Proposed::Failed(BatchError::Busy(_) | BatchError::Overloaded)
-            ),
-            AttemptBasis::LocalView | AttemptBasis::Write => proposed.is_refused(),
+        self.was_refused = match &proposed {
+            _ if self.basis == AttemptBasis::LocalView => proposed.is_refused(),
+            // As in Redis, a slow script does not end a wait.
+            Proposed::Failed(BatchError::Busy(_)) => true,
+            Proposed::Failed(error) => error.only_delays_attempt(),
+            _ => false,
         };
+        if self.was_refused {
+            let _ = timeout(RETRY_AFTER, self.waiter.withdrawal.cancelled()).await;
+            return true;
+        }
         let Served::Reply(reply, index) = Served::from(proposed) else {
             return true;
         };
-        // Only a view says which error a waiter is to get, if any.
-        let was_premature =
-            self.basis == AttemptBasis::Write && index.is_some() && reply.is_error();
-        if self.was_refused || was_premature || came_too_late(&reply) {
+        if came_too_late(&reply) {
             return true;
         }
         // ONCE takes nothing for a stored reply.
@@ -75,9 +68,9 @@ impl WaiterAttempt {
         let feeds_waiter = command
             .destination()
             .is_some_and(|key| self.blocked.awaited().signal([(self.waiter.db, key)]));
-        self.is_settled = !reply.is_error() && !command.is_once() && !feeds_waiter;
+        let has_left_some = reply.is_error() || command.is_once() || feeds_waiter;
         self.served = Some(Served::Reply(reply, index));
-        !self.is_settled
+        has_left_some
     }
 }
 
@@ -86,10 +79,8 @@ impl Drop for WaiterAttempt {
         self.waiter
             .end_attempt(self.served.take(), self.was_refused);
         // Rounds have skipped this waiter meanwhile, or have kept a share for it.
-        if !self.is_settled || self.basis != AttemptBasis::Write {
-            self.blocked
-                .awaited()
-                .signal_queues(self.waiter.queues(), u64::MAX);
-        }
+        self.blocked
+            .awaited()
+            .signal_queues(self.waiter.queues(), u64::MAX);
     }
 }

@@ -4,8 +4,9 @@
 //! more than the keys can serve. The attempts are queued together, so they share log entries. One
 //! that loses to another node keeps its place.
 //!
-//! An attempt is linearizable by itself, so a local view is enough to start one. Any other outcome is
-//! decided after a read barrier. The next round waits for neither the attempts nor that barrier.
+//! An attempt on all of its waiter's keys is linearizable by itself. Just after a commit, a local view
+//! is therefore enough to start one. Anything else is decided after a read barrier. The next round
+//! waits for neither the attempts nor that barrier.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -19,6 +20,7 @@ use futures_util::future::{Shared, join, join_all};
 use kvd_core::command::data::blocking::{Step, Supplies};
 use kvd_core::command::data::wait_queue::Queue;
 use kvd_core::lock::Locked as _;
+use kvd_core::resp::Reply;
 use tokio::sync::{Mutex, mpsc};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep_until};
@@ -31,6 +33,7 @@ use super::{BlockedClients, Served, Waiter};
 use crate::env::{self, BoxFuture};
 use crate::node::{ReadLevel, Reading};
 use crate::raft::entry::Group;
+use crate::server::host::Condition;
 use crate::server::proposed::BatchError;
 
 /// How often the node checks that it still has a leader, without which no signal would come.
@@ -104,6 +107,18 @@ fn retire(blocked: &BlockedClients) -> bool {
     !state.has_dispatcher
 }
 
+/// A view with the writes that this node's clients have had acknowledged.
+async fn read_local(blocked: &BlockedClients) -> Result<Reading, Reply> {
+    let after = blocked.state.locked().applied_index;
+    let mut read = blocked.host.read(ReadLevel::Local, after);
+    tokio::select! {
+        biased;
+        reading = &mut read => reading,
+        // A round makes the leader send its commit index, which otherwise waits for the next entry.
+        _ = blocked.host.ensure(Condition::Quorum) => read.await,
+    }
+}
+
 /// A linearizable view. If the node cannot get one, or its shard is fenced, all waiters get the error.
 async fn read_or_release(blocked: &BlockedClients) -> Option<Reading> {
     let read = blocked.host.read(ReadLevel::Linearizable, 0).await;
@@ -148,8 +163,7 @@ impl Rounds {
         let mut attempts = Vec::new();
         if !local.is_empty() {
             let _planning = self.planning.lock().await;
-            let after = blocked.state.locked().applied_index;
-            let begun = match blocked.host.read(ReadLevel::Local, after).await {
+            let begun = match read_local(blocked).await {
                 Ok(reading) => self.begin_unconfirmed(self.plan(reading, &local, round).await),
                 Err(_) => None,
             };
@@ -176,12 +190,16 @@ impl Rounds {
     /// Begins the attempts of a local view. `None` if one of the decisions needs a barrier. All then
     /// wait for it, which keeps the waiters in order.
     fn begin_unconfirmed(&self, decisions: Vec<Decision>) -> Option<Vec<(WaiterAttempt, Group)>> {
+        if !decisions.is_empty() && !self.blocked.host.has_recent_majority() {
+            return None;
+        }
         let mut batches = Vec::new();
         for (waiter, decision) in decisions {
             let grant = (waiter.recheck)()
                 .ok()
                 .filter(|_| !waiter.needs_barrier())?;
-            batches.push((waiter.unconfirmed_batch(&decision.ok()?, grant), waiter));
+            let args = decision.ok().filter(|args| waiter.command.is_whole(args))?;
+            batches.push((waiter.attempt(&args, grant), waiter));
         }
         let begin = |(batch, waiter)| {
             Some((
@@ -205,7 +223,17 @@ impl Rounds {
         let planning = self.planning.lock().await;
         let mut attempts = Vec::new();
         let mut has_unused_share = false;
-        for (waiter, decision) in self.plan(reading, &queues, round).await {
+        let decisions = self.plan(reading, &queues, round).await;
+        // Applying and planning may have taken long since the barrier's round.
+        if decisions.iter().any(|(_, decision)| decision.is_ok())
+            && !self.blocked.host.confirm_majority().await
+        {
+            return self
+                .blocked
+                .awaited()
+                .signal_queues(queues.into_iter(), u64::MAX);
+        }
+        for (waiter, decision) in decisions {
             match ((waiter.recheck)(), decision) {
                 (Err(denied), _) => {
                     waiter.end_if_idle(denied.into());
@@ -219,7 +247,7 @@ impl Rounds {
                 (Ok(_), Ok(args)) => {
                     let attempt =
                         WaiterAttempt::begin(&self.blocked, &waiter, AttemptBasis::Barrier);
-                    attempts.extend(attempt.map(|attempt| (attempt, waiter.batch(&args))));
+                    attempts.extend(attempt.map(|attempt| (attempt, waiter.attempt(&args, None))));
                 }
             }
         }

@@ -2,15 +2,17 @@
 //!
 //! Waiters are not replicated: the log holds only attempts, which never wait. A connection takes a
 //! [`Ticket`], reads its keys, and waits if they have nothing. Applied changes signal the keys, and
-//! the `dispatcher` serves the oldest waiters. A write on this node takes their attempts along; see
-//! `handover`.
+//! the `dispatcher` serves the oldest waiters.
+//!
+//! An attempt in the log takes its element even if its client has gone. It is therefore proposed only
+//! for a committed element, just after a majority has answered, and can be withdrawn until its append.
 
 mod attempt;
 mod dispatcher;
-mod handover;
 mod plan;
 mod timers;
 mod waiter;
+mod woken;
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -20,7 +22,7 @@ use bytes::Bytes;
 use derive_new::new;
 use futures_util::future::join_all;
 use kvd_core::command::Failure;
-use kvd_core::command::data::blocking::Step;
+use kvd_core::command::data::blocking::{Blocking, Step};
 use kvd_core::command::data::wait_queue::Queue;
 use kvd_core::keyspace::Db;
 use kvd_core::level::STEPS_LEVEL;
@@ -28,10 +30,11 @@ use kvd_core::lock::Locked as _;
 use tokio::sync::oneshot;
 
 use self::dispatcher::RunningRound;
-pub(super) use self::handover::Handover;
 pub(super) use self::waiter::{Recheck, Served, Waiter};
+pub(super) use self::woken::WokenKeys;
 use super::clients::Clients;
 use super::host::Host;
+use super::request::Request;
 use super::settings::LiveSettings;
 use crate::access::Access;
 use crate::env::{self, Env};
@@ -40,6 +43,9 @@ use crate::routing::Routing;
 
 /// The longest that a command yields to waiters. It matters during a failover or CLIENT PAUSE.
 const YIELD_TIME_MAX: Duration = Duration::from_secs(1);
+
+/// The pause after a refused attempt, since the next one would be refused too.
+pub(super) const RETRY_AFTER: Duration = Duration::from_millis(20);
 
 /// The most rounds that a command yields to, when BLMOVE passes an element from waiter to waiter.
 const CHAIN_ROUNDS_MAX: usize = 4;
@@ -61,9 +67,9 @@ impl BlockedClients {
         self.host.audience().awaited()
     }
 
-    /// Whether an attempt may enter the log without a read barrier before it. The barrier is also what
-    /// reports a hung disk and a fenced shard.
-    pub(super) fn may_skip_barrier(&self) -> bool {
+    /// Whether a local view may start an attempt. The barrier is also what reports a hung disk and a
+    /// fenced shard.
+    fn may_skip_barrier(&self) -> bool {
         self.host.feature_level() >= STEPS_LEVEL
             && self.host.hang().is_none()
             && self
@@ -90,6 +96,15 @@ impl BlockedClients {
                 return Some((queued, place.waiter.clone()));
             }
             after = queued.ticket;
+        }
+    }
+
+    /// As in Redis, the clients that a write unblocks come before the writer's next command. `index`
+    /// is the entry of `requests`.
+    pub(super) async fn yield_after_write(&self, requests: &[&Request], index: u64) {
+        if WokenKeys::new(self).signal(requests, index) {
+            // Their attempts are usually queued by then, ahead of that command.
+            let _ = tokio::time::timeout(YIELD_TIME_MAX, self.yield_to_waiters()).await;
         }
     }
 
@@ -152,7 +167,10 @@ pub(super) struct Ticket {
 }
 
 impl Ticket {
-    pub(super) fn take(blocked: &Arc<BlockedClients>, keys: Vec<(Db, Bytes)>) -> Self {
+    pub(super) fn take(blocked: &Arc<BlockedClients>, command: &Blocking, db: Db) -> Self {
+        let mut keys = command.awaited_keys(db);
+        // `WokenKeys` looks only at registered keys.
+        keys.extend(command.destination().map(|key| (db, key.clone())));
         let mut state = blocked.state.locked();
         state.last_ticket += 1;
         let number = state.last_ticket;
@@ -168,11 +186,6 @@ impl Ticket {
             registered_at: blocked.awaited().register(&keys),
             keys,
         }
-    }
-
-    /// Whether no client waits in any of these queues.
-    pub(super) fn is_first_in(&self, mut queues: impl Iterator<Item = Queue>) -> bool {
-        queues.all(|queue| self.blocked.next_in(&queue, 0, u64::MAX).is_none())
     }
 
     /// Lets clients that are already in the same queues go first.

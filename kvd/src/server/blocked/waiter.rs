@@ -1,5 +1,6 @@
 //! One blocked client, shared by its connection and the dispatcher.
 
+use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::SeqCst;
 
@@ -11,6 +12,7 @@ use kvd_core::keyspace::{Db, SlotUse};
 use kvd_core::resp::Reply;
 use tokio::sync::watch;
 
+use crate::admission::{Cancellation, Ticket, WorkClass};
 use crate::raft::entry::{Group, GroupBuilder, Rule};
 use crate::server::proposed::{BatchError, Proposed};
 
@@ -30,6 +32,9 @@ pub(crate) struct Waiter {
     state: watch::Sender<State>,
     #[new(default)]
     was_refused: AtomicBool,
+    /// Cancelling it withdraws the attempt in flight, and allows no other.
+    #[new(default)]
+    pub(crate) withdrawal: Arc<Cancellation>,
 }
 
 /// How a blocking command's attempt or wait has ended.
@@ -80,14 +85,12 @@ pub(super) enum AttemptBasis {
     Barrier,
     /// This node's view has it, which may be stale.
     LocalView,
-    /// The batch before the attempt is likely to add it.
-    Write,
 }
 
 enum State {
     Waiting,
     /// An attempt is proposed, and only its outcome may end the wait.
-    Attempting(AttemptBasis),
+    Attempting,
     Done(Served),
     Gone,
 }
@@ -97,8 +100,8 @@ impl Waiter {
     #[expect(clippy::disallowed_methods, reason = "the guard ends here")]
     pub(super) fn has_share(&self) -> bool {
         match *self.state.borrow() {
-            State::Waiting => true,
-            State::Attempting(basis) => basis != AttemptBasis::Write,
+            State::Waiting => !self.withdrawal.is_cancelled(),
+            State::Attempting => true,
             State::Done(_) | State::Gone => false,
         }
     }
@@ -130,10 +133,11 @@ impl Waiter {
         }
     }
 
-    /// Ends the wait with `served`, unless an attempt in flight succeeds.
+    /// Ends the wait with `served`, unless an attempt is in the log already and succeeds.
     pub(crate) async fn end(&self, served: Served) {
+        self.withdrawal.cancel();
         loop {
-            self.until(|state| !matches!(state, State::Attempting(_)))
+            self.until(|state| !matches!(state, State::Attempting))
                 .await;
             self.stop_waiting(State::Done(served.clone()));
             #[expect(clippy::disallowed_methods, reason = "the guard ends here")]
@@ -145,6 +149,7 @@ impl Waiter {
     }
 
     pub(super) fn leave(&self) {
+        self.withdrawal.cancel();
         self.state.send_replace(State::Gone);
     }
 
@@ -156,12 +161,17 @@ impl Waiter {
         batch
     }
 
-    /// An attempt without a barrier before it. The leader checks the user in its place, and the
-    /// client does not wait for an election with an attempt in flight.
-    pub(crate) fn unconfirmed_batch(&self, args: &[Bytes], grant: Option<u64>) -> Group {
+    /// The batch of an attempt. With a `grant`, the leader checks the user in place of a barrier.
+    pub(crate) fn attempt(&self, args: &[Bytes], grant: Option<u64>) -> Group {
         let mut batch = self.batch(args);
+        let bytes = batch.bytes();
         batch.grant = grant;
-        batch.waits_for_leader = false;
+        batch.is_attempt = true;
+        batch.ticket = Some(Ticket::new(
+            WorkClass::of_bytes(bytes),
+            bytes,
+            Some(self.withdrawal.clone()),
+        ));
         batch
     }
 
@@ -171,22 +181,18 @@ impl Waiter {
     }
 
     /// Returns false if the client no longer waits, or has another attempt.
-    pub(super) fn begin_attempt(&self, basis: AttemptBasis) -> bool {
-        self.stop_waiting(State::Attempting(basis))
+    pub(super) fn begin_attempt(&self) -> bool {
+        !self.withdrawal.is_cancelled() && self.stop_waiting(State::Attempting)
     }
 
     /// Without `served`, the client waits again.
     pub(super) fn end_attempt(&self, served: Option<Served>, was_refused: bool) {
         self.was_refused.store(was_refused, SeqCst);
         self.state.send_modify(|state| {
-            if matches!(state, State::Attempting(_)) {
+            if matches!(state, State::Attempting) {
                 *state = served.map_or(State::Waiting, State::Done);
             }
         });
-    }
-
-    pub(super) async fn gone(&self) {
-        self.until(|state| matches!(state, State::Gone)).await;
     }
 
     /// Moves from [`State::Waiting`] to `next`, and returns whether it did.

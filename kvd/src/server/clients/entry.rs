@@ -19,6 +19,7 @@ use crate::admission::{Cancellation, Ticket, WorkClass};
 use crate::env::Stream;
 use crate::push::{Inbox, PushBacklog};
 use crate::server::cut_off::Reliance;
+use crate::server::departed::PendingWrites;
 use crate::server::listener::Port;
 use crate::server::logins::SharedLogin;
 
@@ -41,6 +42,7 @@ pub(crate) struct ClientEntry {
     /// CLIENT KILL.
     killed: AtomicBool,
     pub(crate) cancellation: Arc<Cancellation>,
+    pub(crate) writes: Mutex<PendingWrites>,
     /// Pending push messages.
     pub(crate) inbox: Arc<Inbox>,
     /// Wakes the connection for a kill, a push message or a server stop.
@@ -135,6 +137,7 @@ impl ClientEntry {
             blocked: Mutex::default(),
             killed: AtomicBool::new(false),
             cancellation: Arc::new(Cancellation::waking(waker.clone())),
+            writes: Mutex::new(PendingWrites::new()),
             login: SharedLogin::default(),
             reliance: Reliance::default(),
             inbox: Inbox::among(pushes, waker.clone()),

@@ -1,7 +1,7 @@
 //! Takes the next request from a socket's input buffer.
 
 use bytes::{Buf as _, Bytes};
-use kvd_core::command;
+use kvd_core::command::{self, Spec};
 use kvd_core::resp::{Limits, Parsed, Reply, RequestParser};
 
 use super::affinity::Affinity;
@@ -86,12 +86,18 @@ pub(super) fn may_be_write(input: &[u8]) -> bool {
     }
 }
 
-/// Whether `input` begins with a whole read or write of at most `bytes_max`.
-pub(super) fn begins_with_data_command(input: &[u8], bytes_max: usize) -> bool {
+/// Whether `input` begins with a whole read or write of at most `bytes_max`, which `is_permitted`.
+pub(super) fn begins_with_data_command(
+    input: &[u8],
+    bytes_max: usize,
+    is_permitted: impl FnOnce(&Spec, &[&[u8]]) -> bool,
+) -> bool {
     let mut parser = RequestParser::new(Limits::default());
     let Parsed::Command { args, .. } = parser.parse(&input[..input.len().min(bytes_max)]) else {
         return false;
     };
     let args: Vec<&[u8]> = args.iter().collect();
-    command::lookup(&args).is_ok_and(|spec| spec.is_read() || spec.is_write())
+    command::lookup(&args).is_ok_and(|spec| {
+        (spec.is_read() || spec.is_write()) && spec.accepts(args.len()) && is_permitted(spec, &args)
+    })
 }

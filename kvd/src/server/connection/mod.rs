@@ -29,6 +29,7 @@ use std::task::Poll;
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
+use kvd_core::command::Spec;
 use kvd_core::command::session::effect::ReplyMode;
 use kvd_core::resp::{self, Reply, RequestParser};
 use tokio::runtime::Handle;
@@ -97,6 +98,7 @@ impl Connection {
             entry.clone(),
             metrics.clone(),
             shared.admission.clone(),
+            shared.departed.clone(),
         );
         Connection {
             session: shared.new_session(entry),
@@ -207,7 +209,12 @@ impl Connection {
                 }
                 NextInput::Incomplete(needed) if !self.extend_batch(needed) => break needed,
                 // Replies and push messages must leave, however long the client keeps sending.
-                NextInput::Incomplete(_) if has_executed => return Ok(RoundEnd::MoreInput),
+                NextInput::Incomplete(_) if has_executed => {
+                    if self.planner.batch().steps().iter().any(BatchStep::writes) {
+                        self.output.socket().begin_writes();
+                    }
+                    return Ok(RoundEnd::MoreInput);
+                }
                 NextInput::Incomplete(_) => {}
                 NextInput::Invalid(reply) => {
                     self.planner.batch().push(BatchStep::Reply(reply));
@@ -238,6 +245,7 @@ impl Connection {
     ///
     /// A blocking pop may wait for ever. A request joins behind it only if it is a read or a write, whose
     /// planning does not change the session. It must need no shared memory, and MONITOR must be off.
+    /// It must also be permitted, since a missing permission may be granted during the wait.
     #[inline]
     fn is_batch_complete(&mut self) -> bool {
         let batch = self.planner.batch();
@@ -245,8 +253,15 @@ impl Connection {
             return batch.is_closed();
         }
         let room = OWN_REQUEST_BYTES.saturating_sub(batch.bytes());
+        self.session.refresh_login();
+        let user = self.session.login().restricted();
+        let is_permitted = |spec: &Spec, args: &[&[u8]]| {
+            user.is_none_or(|user| {
+                user.check(spec, args).is_ok() && user.check_sort(spec, args).is_ok()
+            })
+        };
         self.shared.host.audience().monitors().any()
-            || !begins_with_data_command(&self.output.socket().input, room)
+            || !begins_with_data_command(&self.output.socket().input, room, is_permitted)
     }
 
     /// Reads input that has already arrived, for the open batch. Returns whether there was any.
@@ -290,10 +305,7 @@ impl Connection {
             }
             let socket = self.output.socket();
             socket.report_running(request);
-            if !paused
-                .wait(&self.shared.clients, &self.session, socket)
-                .await
-            {
+            if !paused.wait(&self.shared, &self.session, socket).await {
                 self.session.close();
                 return Ok(false);
             }
@@ -483,5 +495,6 @@ impl Connection {
         // Free the descriptor before the client's slot.
         drop(self.output.socket().take_stream());
         self.shared.clients.all().remove(&self.session.entry.id);
+        self.shared.departed.forget(&self.session.entry);
     }
 }

@@ -16,11 +16,12 @@ use crate::server::proposed::BatchError;
 use crate::server::request::Request;
 use crate::server::session::Session;
 use crate::server::shared::Shared;
-use crate::{env, scripting};
+use crate::{env, outcome, scripting};
 
 /// A request that has to wait for the end of a pause.
 pub(super) struct Paused {
     writes: bool,
+    is_blocking: bool,
 }
 
 impl Paused {
@@ -74,27 +75,42 @@ impl Paused {
         for request in parts {
             writes = writes || counts_as_write(shared, request, session.last_write()).await;
         }
-        shared
-            .clients
-            .pause
-            .holds(writes)
-            .then_some(Paused { writes })
+        shared.clients.pause.holds(writes).then_some(Paused {
+            writes,
+            is_blocking: request.blocking().is_some() && session.transaction().is_none(),
+        })
     }
 
-    /// Returns false if the client has gone, or the server stops.
+    /// Returns false if the connection is to close. One whose client has left still finishes its
+    /// writes, except for a blocking command and what follows it.
     pub(super) async fn wait(
         self,
-        clients: &Clients,
+        shared: &Shared,
         session: &Session,
         socket: &mut Socket,
     ) -> bool {
+        let clients = &shared.clients;
+        let client = &session.entry.cancellation;
+        let over = || clients.pause.over(self.writes);
         session.entry.info().paused = true;
-        // No grace: the write of a client that gave up must not run when the pause ends.
-        let over = socket
-            .while_served(clients, clients.pause.over(self.writes), Duration::ZERO)
-            .await;
+        let mut goes_on = socket
+            .while_served(clients, over(), Duration::ZERO)
+            .await
+            .is_some();
+        let has_left = socket.is_half_closed() || socket.has_given_up();
+        if !goes_on && has_left && !self.is_blocking && (self.writes || socket.has_pending_writes())
+        {
+            tokio::select! {
+                biased;
+                () = over() => goes_on = true,
+                () = clients.stopped() => shared.departed.record_drop(&outcome::stopping()),
+                () = client.cancelled() => if !session.entry.is_killed() {
+                    shared.departed.record_drop(&outcome::overloaded());
+                },
+            }
+        }
         session.entry.info().paused = false;
-        over.is_some()
+        goes_on
     }
 }
 
@@ -108,8 +124,7 @@ pub(super) async fn unless_paused<T>(
     let is_exempt = is_paused();
     let mut is_recalled = false;
     let proposed = poll_fn(|cx| {
-        // A closed connection would not propose it again.
-        if !is_exempt && is_paused() && !client.is_cancelled() && !client.is_closed() {
+        if !is_exempt && is_paused() && !client.is_cancelled() {
             is_recalled = true;
             client.cancel();
         }
@@ -117,7 +132,7 @@ pub(super) async fn unless_paused<T>(
     })
     .await;
     if is_recalled {
-        client.resume();
+        client.restore();
     }
     match proposed {
         Err(BatchError::Overloaded) if is_recalled => Ok(None),

@@ -9,7 +9,7 @@ use kvd_core::resp::Reply;
 use kvd_core::{allowance, keyspace, storage};
 
 use super::worker::WorkerGrant;
-use crate::admission::{Admission, Refused, Ticket, WorkClass};
+use crate::admission::{Admission, Refused, Ticket};
 use crate::env::{self, Workers};
 use crate::node::{ReadLevel, Reading};
 use crate::routing::Routing;
@@ -194,19 +194,6 @@ impl Views {
     /// Tries a short read on this thread. `None` if it would have to wait for the engine.
     pub(crate) fn inline<T>(&self, read: impl FnOnce() -> T) -> Option<T> {
         InlineAccess::of(&*self.host).attempt(read)
-    }
-
-    /// Runs an optional read on a worker. `None` if it would have to wait for one.
-    pub(crate) async fn on_worker<T: Send + 'static>(
-        &self,
-        read: impl FnOnce() -> T + Send + 'static,
-    ) -> Option<T> {
-        let permit = self.admission.workers.of(WorkClass::Short).try_take(1)?;
-        env::blocking(&*self.workers, move || {
-            let _permit = permit;
-            read()
-        })
-        .await
     }
 }
 

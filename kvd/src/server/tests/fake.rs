@@ -20,7 +20,7 @@ use crate::raft::snapshot::SnapshotDir;
 use crate::raft::snapshot::spool::Spool;
 use crate::scripting::Scripts;
 use crate::server::host::{Admin, Condition, HostParts, InfoSection, MemberPort};
-use crate::server::proposed::{PendingProposal, Proposed};
+use crate::server::proposed::Proposed;
 
 const NOW_MS: u64 = 1_700_000_000_000;
 
@@ -149,8 +149,8 @@ impl Host for Fake {
         Proposed::of(group, |group| self.write(group)).await
     }
 
-    async fn propose_together(&self, _: Vec<Group>) -> Vec<PendingProposal> {
-        panic!("the fake has the first feature level")
+    fn has_recent_majority(&self) -> bool {
+        true
     }
 
     async fn read(&self, level: ReadLevel, _: u64) -> Result<Reading, Reply> {

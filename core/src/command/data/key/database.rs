@@ -1,6 +1,7 @@
 //! Commands that name a database or act on a whole one.
 
 use crate::command::args::{error, integer, is_flush_mode, is_word, syntax_error};
+use crate::command::data::wait_queue::Serves;
 use crate::command::table::flag_sets::{COSTLY, FAST, GROWS};
 use crate::command::table::key_flags::KeyFlags;
 use crate::command::{Answer, Call, Flags, Group, Role, Spec};
@@ -11,6 +12,7 @@ use crate::result_limit::ResultSize;
 
 pub(crate) const ROWS: &[Spec] = &Group::Generic.rows([
     Spec::write("copy", -3, copy)
+        .serves(Serves::AcrossDatabases)
         .level_by(copy_level)
         .access_apart(KeyFlags::READ, KeyFlags::OVERWRITE)
         .keys(1, 2, 1)
@@ -23,6 +25,7 @@ pub(crate) const ROWS: &[Spec] = &Group::Generic.rows([
             "Copies a key's value and expiry to another key",
         ),
     Spec::write("move", 3, move_key)
+        .serves(Serves::AcrossDatabases)
         .keys(1, 1, 1)
         .flags(FAST)
         .level(DATA_TYPES_LEVEL)
@@ -33,6 +36,7 @@ pub(crate) const ROWS: &[Spec] = &Group::Generic.rows([
             "Moves a key to another database, unless it exists there",
         ),
     Spec::write("swapdb", 3, swapdb)
+        .serves(Serves::AcrossDatabases)
         .flags(FAST.with(Flags::DANGEROUS))
         .level(DATA_TYPES_LEVEL)
         .check(|args| swapped(args).map(drop))

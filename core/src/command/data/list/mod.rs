@@ -11,7 +11,6 @@ use std::borrow::Cow;
 use std::ops::Range;
 
 use crate::command::args::{error, integer, keyword, rank_range, syntax_error};
-use crate::command::data::wait_queue::Pushes;
 use crate::command::reply::range_reply::{RangeReply, range_read};
 use crate::command::table::columns::Family;
 use crate::command::table::flag_sets::{FAST, GROWS, ONE_EDIT};
@@ -23,7 +22,6 @@ use crate::resp::Reply;
 
 pub(crate) const ROWS: &[Spec] = &Family::List.rows([
     Spec::write("lpush", -3, |call, txn| push(call, txn, End::Left))
-        .pushes(Pushes::Arguments)
         .access(KeyFlags::ADD)
         .keys(1, 1, 1)
         .flags(GROWS.with(FAST).with(ONE_EDIT))
@@ -34,7 +32,6 @@ pub(crate) const ROWS: &[Spec] = &Family::List.rows([
         )
         .complexity("O(log N) per element"),
     Spec::write("rpush", -3, |call, txn| push(call, txn, End::Right))
-        .pushes(Pushes::Arguments)
         .access(KeyFlags::ADD)
         .keys(1, 1, 1)
         .flags(GROWS.with(FAST).with(ONE_EDIT))
@@ -45,7 +42,6 @@ pub(crate) const ROWS: &[Spec] = &Family::List.rows([
         )
         .complexity("O(log N) per element"),
     Spec::write("lpushx", -3, |call, txn| pushx(call, txn, End::Left))
-        .pushes(Pushes::Arguments)
         .access(KeyFlags::ADD)
         .keys(1, 1, 1)
         .flags(GROWS.with(FAST))
@@ -56,7 +52,6 @@ pub(crate) const ROWS: &[Spec] = &Family::List.rows([
         )
         .complexity("O(log N) per element"),
     Spec::write("rpushx", -3, |call, txn| pushx(call, txn, End::Right))
-        .pushes(Pushes::Arguments)
         .access(KeyFlags::ADD)
         .keys(1, 1, 1)
         .flags(GROWS.with(FAST))

@@ -1,7 +1,7 @@
 //! ZADD and ZINCRBY. GEOADD shares their options and their write.
 
 use crate::command::args::{double, error, is_word, syntax_error};
-use crate::command::data::wait_queue::Pushes;
+use crate::command::data::wait_queue::Serves;
 use crate::command::table::columns::Family;
 use crate::command::table::flag_sets::{FAST, GROWS, ONE_EDIT};
 use crate::command::table::key_flags::KeyFlags;
@@ -12,7 +12,7 @@ use crate::resp::{Reply, refusal};
 
 pub(crate) const ROWS: &[Spec] = &Family::SortedSet.rows([
     Spec::write("zadd", -4, |call, txn| add(call, txn, false))
-        .pushes(Pushes::Pairs)
+        .serves(Serves::ByAdding)
         .access(KeyFlags::UPDATE)
         .keys(1, 1, 1)
         .check(|args| parse(args, false).map(drop))
@@ -24,7 +24,7 @@ pub(crate) const ROWS: &[Spec] = &Family::SortedSet.rows([
             "Adds members or changes their scores",
         ),
     Spec::write("zincrby", 4, |call, txn| add(call, txn, true))
-        .pushes(Pushes::Pairs)
+        .serves(Serves::ByAdding)
         .keys(1, 1, 1)
         .check(|args| parse(args, true).map(drop))
         .flags(GROWS.with(FAST).with(ONE_EDIT))

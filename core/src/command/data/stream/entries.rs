@@ -7,7 +7,7 @@ use super::ids::NewId;
 use super::trim::Trim;
 use super::{Answer, clamped, ids, number, open_existing, option_pairs};
 use crate::command::args::{error, integer, is_word, syntax_error};
-use crate::command::data::wait_queue::Pushes;
+use crate::command::data::wait_queue::Serves;
 use crate::command::reply::range_reply::{RangeReply, range_read};
 use crate::command::table::columns::Family;
 use crate::command::table::flag_sets::{FAST, GROWS, ONE_EDIT};
@@ -20,7 +20,7 @@ use crate::resp::{Reply, refusal};
 
 pub(crate) const ROWS: &[Spec] = &Family::Stream.rows([
     Spec::write("xadd", -5, xadd)
-        .pushes(Pushes::One)
+        .serves(Serves::ByAppending)
         .level_by(xadd_level)
         .access(KeyFlags::UPDATE)
         .keys(1, 1, 1)

@@ -2,6 +2,7 @@
 
 use super::{Answer, ids, number, require_group};
 use crate::command::args::{error, integer, is_word, wrong_subcommand};
+use crate::command::data::wait_queue::Serves;
 use crate::command::table::columns::Family;
 use crate::command::table::container;
 use crate::command::table::flag_sets::GROWS;
@@ -55,6 +56,7 @@ const XGROUP: &[Spec] = &Family::Stream.rows([
             "Removes a group with its consumers and pending entries",
         ),
     Spec::write("xgroup|setid", -5, set_id)
+        .serves(Serves::ByReleasing)
         .access(KeyFlags::UPDATE)
         .keys(2, 2, 1)
         .check(|args| Options::parse(args).map(drop))

@@ -2,6 +2,7 @@
 
 use super::{Answer, ids, number, open_group};
 use crate::command::args::{at_least, error, integer, is_word, printable};
+use crate::command::data::wait_queue::Serves;
 use crate::command::table::columns::Family;
 use crate::command::table::flag_sets::FAST;
 use crate::command::table::key_flags::KeyFlags;
@@ -13,6 +14,7 @@ use crate::resp::Reply;
 use crate::result_limit::ResultSize;
 
 pub(crate) const ROWS: &[Spec] = &Family::Stream.rows([Spec::write("xnack", -7, xnack)
+    .serves(Serves::ByReleasing)
     .level(REDIS_8_LEVEL)
     .access(KeyFlags::UPDATE)
     .keys(1, 1, 1)

@@ -10,27 +10,30 @@ use futures_util::FutureExt as _;
 use kvd_core::command::data::blocking::{Blocking, Step};
 use kvd_core::command::session::effect::Unblocked;
 use kvd_core::resp::Reply;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
+use super::answers::Executed;
 use super::redirect::refusals;
 use crate::admission::{Cancellation, WorkClass};
 use crate::env;
 use crate::node::ReadLevel;
-use crate::raft::entry::Group;
-use crate::server::blocked::{Served, Ticket, Waiter};
+use crate::server::blocked::{RETRY_AFTER, Served, Ticket, Waiter};
 use crate::server::clients::unblocked_error;
 use crate::server::connection::batch::BatchStep;
 use crate::server::connection::cut_off::CutOffGuard;
 use crate::server::connection::output::ReplyWriter;
 use crate::server::connection::slots::Hold;
 use crate::server::connection::socket::{ARRIVAL_GRACE, Disconnected, HALF_CLOSE_GRACE, Socket};
-use crate::server::host::{Host, internal};
-use crate::server::proposed::BatchError;
+use crate::server::host::internal;
+use crate::server::proposed::{BatchError, Proposed};
 use crate::server::reads::ReadAttempts;
 use crate::server::replies::HeldReply;
 use crate::server::request::{Args, Request};
 use crate::server::session::Session;
 use crate::server::shared::Shared;
+
+/// However short its timeout, a pop gets this long to reach the log if its element is there on arrival.
+const FIRST_ATTEMPT_TIME_MIN: Duration = Duration::from_millis(500);
 
 /// Executes a blocking step, and sends its reply.
 pub(super) async fn execute(
@@ -135,60 +138,60 @@ async fn serve(
     started: &mut Instant,
     again: &mut Option<Blocking>,
 ) -> Option<Served> {
-    let command = again
+    let mut command = again
         .take()
         .or_else(|| request.blocking())
         .expect("the request may wait");
-    let ticket = Ticket::take(&shared.blocked, command.awaited_keys(session.db()));
-    if request.spec.is_write()
-        && shared.blocked.may_skip_barrier()
-        && ticket.is_first_in(command.queues(request.db))
-    {
-        let waiter = new_waiter(shared, session, request, command.clone());
-        let socket = output.socket();
-        if socket
-            .unless_gone(
-                is_promising(shared, request, command.clone()),
-                ARRIVAL_GRACE,
-            )
-            .await?
-        {
-            let batch = waiter.unconfirmed_batch(&command.whole_attempt(), request.grant);
-            let proposed = socket
-                .unless_gone(shared.host.propose(batch), HALF_CLOSE_GRACE)
-                .await?;
-            if !proposed.is_refused()
-                && let Some(served) = unless_empty(proposed.into())
-            {
-                return Some(served);
-            }
+    let ticket = Ticket::take(&shared.blocked, &command, session.db());
+    let socket = output.socket();
+    let waiter = loop {
+        let first = first_step(session, shared, request, command);
+        let (resolved, step) = match socket.unless_given_up(first, ARRIVAL_GRACE).await? {
+            Ok(first) => first,
+            Err(error) => return Some(error.into()),
+        };
+        session.refresh_login();
+        if let Err(denied) = shared.logins.recheck(session, request) {
+            return Some(denied.into());
         }
-    }
-    let first = first_step(session, shared, request, command);
-    let (command, step) = match output.socket().unless_gone(first, ARRIVAL_GRACE).await? {
-        Ok(first) => first,
-        Err(error) => return Some(error.into()),
+        let waiter = new_waiter(shared, session, request, resolved);
+        let args = match step {
+            Step::Wait => break waiter,
+            Step::Reply(reply) => return Some(reply.into()),
+            Step::Attempt(args) if request.spec.is_read() => return Some(Served::Read(args)),
+            Step::Attempt(args) => args,
+        };
+        socket
+            .unless_given_up(ticket.yield_to_older(&waiter), ARRIVAL_GRACE)
+            .await?;
+        let time_left = waiter
+            .command
+            .timeout
+            .map(|timeout| timeout.saturating_sub(arrived.elapsed()));
+        let proposal = pin!(
+            shared
+                .writer
+                .submit(&session.entry, waiter.attempt(&args, None), 1)
+        );
+        let (proposed, withdrawal) =
+            first_attempt(socket, &waiter.withdrawal, time_left, proposal).await;
+        let is_delayed =
+            matches!(&proposed, Proposed::Failed(error) if error.only_delays_attempt());
+        if !is_delayed && let Some(served) = unless_empty(proposed.into()) {
+            return Some(served);
+        }
+        match withdrawal {
+            Some(Withdrawal::Gone) => return None,
+            None if is_delayed && time_left != Some(Duration::ZERO) => {
+                socket
+                    .unless_gone(sleep(RETRY_AFTER), Duration::ZERO)
+                    .await?;
+                command = waiter.command.clone();
+            }
+            // After a timeout, the wait ends at once.
+            Some(Withdrawal::TimedOut) | None => break waiter,
+        }
     };
-    session.refresh_login();
-    if let Err(denied) = shared.logins.recheck(session, request) {
-        return Some(denied.into());
-    }
-    let waiter = new_waiter(shared, session, request, command);
-    match step {
-        Step::Wait => {}
-        Step::Reply(reply) => return Some(reply.into()),
-        Step::Attempt(args) if request.spec.is_read() => return Some(Served::Read(args)),
-        Step::Attempt(args) => {
-            output
-                .socket()
-                .unless_gone(ticket.yield_to_older(&waiter), ARRIVAL_GRACE)
-                .await?;
-            let served = attempt(&*shared.host, output.socket(), waiter.batch(&args)).await?;
-            if let Some(served) = unless_empty(served) {
-                return Some(served);
-            }
-        }
-    }
     if output.socket().is_half_closed() {
         return None;
     }
@@ -207,8 +210,7 @@ async fn serve(
                 Duration::ZERO,
             )
             .await?;
-        let batch = waiter.batch(&request.args.slices());
-        return attempt(&*shared.host, output.socket(), batch).await;
+        return store_timeout(shared, session, output.socket(), request, &waiter).await;
     }
     Some(served)
 }
@@ -228,51 +230,78 @@ fn new_waiter(
     ))
 }
 
-/// Whether a blocking pop will probably be served at once, so that it may begin a proposal.
-pub(super) async fn is_worth_trying(shared: &Shared, socket: &mut Socket, pop: &Request) -> bool {
+/// Whether a blocking pop finds something after a read barrier, so that it may begin a proposal.
+/// Otherwise it runs alone, and that reports any failure.
+pub(super) async fn is_worth_trying(
+    shared: &Shared,
+    session: &mut Session,
+    socket: &mut Socket,
+    pop: &Request,
+) -> bool {
+    /// The pop waits for a missing quorum only once, when it runs alone.
+    const BARRIER_TIME_MAX: Duration = Duration::from_secs(1);
     let command = pop.blocking().expect("the request may wait");
-    shared.blocked.may_skip_barrier()
-        && socket
-            .unless_gone(is_promising(shared, pop, command), ARRIVAL_GRACE)
-            .await
-            == Some(true)
+    let first = timeout(BARRIER_TIME_MAX, first_step(session, shared, pop, command));
+    let seen = socket.unless_given_up(first, ARRIVAL_GRACE).await;
+    matches!(seen, Some(Ok(Ok((_, Step::Attempt(_))))))
 }
 
-/// Completes a `proposal` that begins with a blocking pop. It is withdrawn if the client closes while it
-/// is queued. Once it is in the log its replies are awaited, since the client may still read them.
-pub(super) async fn unless_withdrawn<T>(
+/// Completes a `proposal` that begins with a blocking `pop`. If the pop times out before its append, only
+/// that step is answered.
+pub(super) async fn unless_withdrawn(
     socket: &mut Socket,
     client: &Cancellation,
-    mut proposal: impl Future<Output = Result<T, BatchError>> + Unpin,
-) -> Result<Result<T, BatchError>, Disconnected> {
-    if let Some(proposed) = socket.unless_gone(&mut proposal, HALF_CLOSE_GRACE).await {
-        return Ok(proposed);
+    pop: &Request,
+    proposal: impl Future<Output = Result<Option<Executed>, BatchError>> + Unpin,
+) -> Result<Result<Option<Executed>, BatchError>, Disconnected> {
+    let time_left = pop.blocking().and_then(|command| command.timeout);
+    let (proposed, withdrawal) = first_attempt(socket, client, time_left, proposal).await;
+    if withdrawal.is_some() {
+        client.restore();
     }
-    client.cancel();
-    match proposal.await {
-        Err(BatchError::Overloaded) => Err(Disconnected),
-        proposed => Ok(proposed),
+    let is_delayed = proposed
+        .as_ref()
+        .is_err_and(BatchError::only_delays_attempt);
+    match withdrawal {
+        Some(Withdrawal::Gone) if is_delayed => Err(Disconnected),
+        Some(Withdrawal::TimedOut) if is_delayed => Ok(Ok(Some(Executed {
+            steps: 1,
+            replies: vec![Reply::NullArray],
+            claim: None,
+        }))),
+        _ => Ok(proposed),
     }
 }
 
-/// Whether this node's view has something to take. An attempt then needs no barrier. After a failure
-/// the first step runs as usual, and reports it.
-async fn is_promising(shared: &Shared, request: &Request, command: Blocking) -> bool {
-    let Ok(reading) = shared.host.read(ReadLevel::Local, 0).await else {
-        return false;
+/// Why a connection has tried to take its pop back.
+enum Withdrawal {
+    Gone,
+    TimedOut,
+}
+
+/// Completes the `proposal` of a pop, and cancels `attempt` if its client leaves or times out. A pop
+/// that is in the log by then keeps its outcome, since the client may still read it.
+async fn first_attempt<T>(
+    socket: &mut Socket,
+    attempt: &Cancellation,
+    time_left: Option<Duration>,
+    mut proposal: impl Future<Output = T> + Unpin,
+) -> (T, Option<Withdrawal>) {
+    let in_time = async {
+        match time_left {
+            Some(time) => timeout(time.max(FIRST_ATTEMPT_TIME_MIN), &mut proposal)
+                .await
+                .ok(),
+            None => Some((&mut proposal).await),
+        }
     };
-    let db = request.db;
-    let look = move || {
-        let view = reading.database(db);
-        view.is_ok_and(|view| matches!(command.is_promising(&view), Ok(true)))
+    let withdrawal = match socket.unless_given_up(in_time, HALF_CLOSE_GRACE).await {
+        Some(Some(proposed)) => return (proposed, None),
+        Some(None) => Withdrawal::TimedOut,
+        None => Withdrawal::Gone,
     };
-    let views = &shared.reader.views;
-    if is_quick(request)
-        && let Some(is_promising) = views.inline(&look)
-    {
-        return is_promising;
-    }
-    views.on_worker(look).await == Some(true)
+    attempt.cancel();
+    (socket.watching(proposal).await, Some(withdrawal))
 }
 
 fn is_quick(request: &Request) -> bool {
@@ -285,9 +314,26 @@ fn unless_empty(served: Served) -> Option<Served> {
     (!is_empty).then_some(served)
 }
 
-async fn attempt(host: &dyn Host, socket: &mut Socket, batch: Group) -> Option<Served> {
-    let served = host.propose(batch).map(Served::from);
-    socket.unless_gone(served, HALF_CLOSE_GRACE).await
+/// Proposes a ONCE request with its own timeout, which stores whatever it finds. It may wait for a
+/// leader, because a retry gets the stored reply.
+async fn store_timeout(
+    shared: &Shared,
+    session: &Session,
+    socket: &mut Socket,
+    request: &Request,
+    waiter: &Waiter,
+) -> Option<Served> {
+    let mut batch = waiter.batch(&request.args.slices());
+    batch.ticket = Some(
+        session
+            .entry
+            .ticket(WorkClass::of_bytes(batch.bytes()), batch.bytes()),
+    );
+    let proposal = pin!(shared.writer.submit(&session.entry, batch, 1));
+    match first_attempt(socket, &session.entry.cancellation, None, proposal).await {
+        (Proposed::Failed(_), Some(_)) => None,
+        (proposed, _) => Some(proposed.into()),
+    }
 }
 
 /// Waits for the reply, and writes push messages meanwhile.

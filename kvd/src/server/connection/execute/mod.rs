@@ -9,7 +9,6 @@ mod answers;
 mod blocking;
 mod inline_reads;
 mod local;
-mod pushed_keys;
 mod reads;
 mod redirect;
 mod segment;
@@ -33,9 +32,9 @@ use super::cut_off::CutOffGuard;
 use super::output::ReplyWriter;
 use super::pause::{Paused, unless_paused};
 use super::slots::Hold;
-use super::socket::Disconnected;
+use super::socket::{Activity, Disconnected};
 use crate::admission::limits::OWN_REQUEST_BYTES;
-use crate::outcome;
+use crate::outcome::{self, Fate};
 use crate::server::host::Condition;
 use crate::server::proposed::BatchError;
 use crate::server::session::Session;
@@ -73,7 +72,15 @@ impl BatchExecutor {
             .filter(|_| last.runs_alone())
             .map(|request| request.spec);
         let has_writes = steps.iter().any(BatchStep::writes);
-        let mut rules = has_writes.then(|| ProposalRules::new(&*shared.host, session, steps));
+        let rules =
+            has_writes.then(|| ProposalRules::new(&*shared.host, &shared.blocked, session, steps));
+        let ends_with_pop = matches!(last, BatchStep::Blocking(pop) if pop.spec.is_write());
+        if has_writes || ends_with_pop {
+            shared
+                .departed
+                .begin_batch(&session.entry, steps.iter().flat_map(BatchStep::requests));
+            output.socket().begin_writes();
+        }
         self.proposer.begin_batch(rules.as_ref());
         // These requests may have arrived after the last barrier began.
         session.forget_barrier();
@@ -94,19 +101,41 @@ impl BatchExecutor {
             let stays_out = self.proposer.take_has_left_out_step()
                 && (!steps[0].writes() || steps[0].attempt().is_some());
             let mut proposal = rules
-                .as_mut()
+                .as_ref()
                 .filter(|_| !stays_out)
                 .and_then(|rules| rules.proposal(steps));
+            output.socket().forget_silence();
             if let Some(pop) = steps[0].attempt() {
+                output.socket().set_activity(Activity::Writing);
                 let behind = &steps[1..proposal.map_or(1, Segment::len)];
                 let saves_commit = behind.iter().any(BatchStep::writes)
-                    && Box::pin(blocking::is_worth_trying(shared, output.socket(), pop)).await;
+                    && Box::pin(blocking::is_worth_trying(
+                        shared,
+                        session,
+                        output.socket(),
+                        pop,
+                    ))
+                    .await;
                 if !saves_commit {
                     steps[0] = BatchStep::Blocking(pop.clone());
                     proposal = None;
                 }
             }
             let segment = proposal.unwrap_or_else(|| segment::unlogged(steps));
+            let activity = match segment {
+                Segment::Proposal(_) => Activity::Writing,
+                Segment::Reads(_) => Activity::Reading,
+                Segment::Single => Activity::Waiting,
+            };
+            output.socket().set_activity(activity);
+            if has_writes
+                && !steps
+                    .iter()
+                    .flat_map(BatchStep::requests)
+                    .any(|request| request.spec.is_write())
+            {
+                output.socket().end_writes();
+            }
             let steps = &mut steps[..segment.len()];
             if !matches!(segment, Segment::Proposal(_)) {
                 // Other steps may take any time, and are not copied.
@@ -119,7 +148,7 @@ impl BatchExecutor {
             if shared.clients.pause.any()
                 && let Some(paused) = Box::pin(Paused::of_steps(shared, session, steps)).await
             {
-                if !Box::pin(paused.wait(&shared.clients, session, output.socket())).await {
+                if !Box::pin(paused.wait(shared, session, output.socket())).await {
                     session.close();
                     batch.discard(batch.len());
                 }
@@ -138,8 +167,8 @@ impl BatchExecutor {
             }
             let started = Instant::now();
             if redirect::may_refuse(shared, session, steps) {
-                let refusals =
-                    Box::pin(redirect::refusals(shared, session, steps, &mut hold)).await;
+                let refusals = Box::pin(redirect::refusals(shared, session, steps, &mut hold));
+                let refusals = output.socket().watching(refusals).await;
                 if refuse_misplaced(shared, session, steps, refusals, started) {
                     continue;
                 }
@@ -154,6 +183,14 @@ impl BatchExecutor {
                 Err(BatchError::Misplaced) => {
                     Box::pin(hold.back_off()).await;
                     continue;
+                }
+                Err(error)
+                    if error.only_delays_attempt()
+                        && let Some(pop) = batch.steps()[0].attempt() =>
+                {
+                    // Alone, the pop waits for a leader outside the proposer's queue.
+                    let pop = pop.clone();
+                    batch.steps()[0] = BatchStep::Blocking(pop);
                 }
                 Err(error) => {
                     Box::pin(recover(
@@ -170,6 +207,8 @@ impl BatchExecutor {
             }
             hold = Hold::default();
         }
+        output.socket().set_activity(Activity::Planning);
+        output.socket().end_writes();
         if let Some(spec) = ended_by {
             session.report_state(spec.name);
             session.reset_caching_flag(Some(spec));
@@ -189,6 +228,10 @@ async fn run(
     segment: Segment,
 ) -> Result<Result<(), BatchError>, Disconnected> {
     let is_bulk = batch.is_bulk();
+    // A later pop must know whether its client gives up during this segment.
+    if batch.has_attempt() || matches!(batch.steps().last(), Some(BatchStep::Blocking(_))) {
+        session.entry.cancellation.watch();
+    }
     let steps = &batch.steps()[..segment.len()];
     let started = Instant::now();
     if steps[0].runs_alone()
@@ -224,8 +267,8 @@ async fn run(
             let proposal = pin!(proposer.propose(session, steps, is_heavy, socket.memory.waited()));
             let proposal = pin!(unless_paused(&shared.clients, &client, proposal));
             let proposed = match is_bulk.then(|| shared.admission.try_read_ahead()).flatten() {
-                _ if steps[0].attempt().is_some() => {
-                    Box::pin(blocking::unless_withdrawn(socket, &client, proposal)).await?
+                _ if let Some(pop) = steps[0].attempt() => {
+                    Box::pin(blocking::unless_withdrawn(socket, &client, pop, proposal)).await?
                 }
                 Some(_grant) => Box::pin(socket.reading_ahead(proposal)).await,
                 None => socket.watching(proposal).await,
@@ -248,6 +291,13 @@ async fn run(
         Ok(executed) => executed,
         Err(error) => return Ok(Err(error)),
     };
+    if executed.steps == batch.len()
+        && matches!(batch.steps().last(), Some(BatchStep::Command(last)) if last.changes_index())
+    {
+        // Its reply may wait long for the deletion of documents.
+        output.socket().set_activity(Activity::Waiting);
+        output.socket().end_writes();
+    }
     answer(shared, session, output, batch, executed, probe, started)
         .await
         .map(Ok)
@@ -333,14 +383,14 @@ async fn recover(
     } else {
         |step: &BatchStep| step.has_commands() || step.watched().is_some()
     };
-    refuse_commands(
-        &shared.stats,
-        session,
-        steps,
-        is_concerned,
-        &error.into_reply(),
-        started,
-    );
+    let reply = error.into_reply();
+    if matches!(segment, Segment::Proposal(_))
+        && session.entry.cancellation.is_closed()
+        && outcome::fate(&reply) == Some(Fate::NotDone)
+    {
+        shared.departed.record_drop(&reply);
+    }
+    refuse_commands(&shared.stats, session, steps, is_concerned, &reply, started);
 }
 
 /// Checks all commands against the confirmed users. Those include every change that was acknowledged

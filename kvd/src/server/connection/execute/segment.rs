@@ -4,9 +4,9 @@ use kvd_core::command::Flags;
 use kvd_core::level::STEPS_LEVEL;
 use kvd_core::pubsub::Message;
 
-use super::pushed_keys::PushedKeys;
 use crate::node::ReadLevel;
-use crate::push::{AwaitedKeys, Topics};
+use crate::push::Topics;
+use crate::server::blocked::{BlockedClients, WokenKeys};
 use crate::server::connection::batch::{BatchStep, commands};
 use crate::server::host::Host;
 use crate::server::reads::SHORT_SCAN_KEYS_MAX;
@@ -44,12 +44,16 @@ pub(super) struct ProposalRules<'a> {
     has_local_reads: bool,
     bytes_max: usize,
     topics: &'a Topics,
-    awaited: &'a AwaitedKeys,
-    has_yielded: bool,
+    blocked: &'a BlockedClients,
 }
 
 impl<'a> ProposalRules<'a> {
-    pub(super) fn new(host: &'a dyn Host, session: &Session, steps: &[BatchStep]) -> Self {
+    pub(super) fn new(
+        host: &'a dyn Host,
+        blocked: &'a BlockedClients,
+        session: &Session,
+        steps: &[BatchStep],
+    ) -> Self {
         // Such scripts add a reply to their command batch, so apply cannot cut it.
         let has_author = session.tracker.author().is_some();
         let adds_reply =
@@ -59,13 +63,12 @@ impl<'a> ProposalRules<'a> {
             has_local_reads: session.read_level() == ReadLevel::Local,
             bytes_max: host.limits().group_bytes_max,
             topics: &host.audience().topics,
-            awaited: host.audience().awaited(),
-            has_yielded: false,
+            blocked,
         }
     }
 
     /// The longest proposal that begins with the first step, if it has a write.
-    pub(super) fn proposal(&mut self, steps: &[BatchStep]) -> Option<Segment> {
+    pub(super) fn proposal(&self, steps: &[BatchStep]) -> Option<Segment> {
         let first = &steps[0];
         let db = first.commands().next()?.db;
         if steps.len() == 1 || !self.may_share(first) {
@@ -74,8 +77,11 @@ impl<'a> ProposalRules<'a> {
         let mut bytes = 0;
         let mut reads = 0;
         let mut len = 0;
-        let mut pushed = (self.marks_steps && self.awaited.any())
-            .then(|| PushedKeys::new(self.awaited, self.has_yielded));
+        let mut woken = self
+            .blocked
+            .awaited()
+            .any()
+            .then(|| WokenKeys::new(self.blocked));
         for step in steps {
             bytes += step.bytes();
             let mut joins = self.may_share(step) && bytes <= self.bytes_max;
@@ -95,10 +101,12 @@ impl<'a> ProposalRules<'a> {
             if len > 0 && !joins {
                 break;
             }
-            if let Some(pushed) = &mut pushed
-                && !pushed.admits(len, step)
+            if let Some(woken) = &mut woken
+                && !woken.admits(
+                    step.commands(),
+                    step.request().is_some_and(Request::runs_script),
+                )
             {
-                self.has_yielded = true;
                 break;
             }
             len += 1;
@@ -136,11 +144,11 @@ impl<'a> ProposalRules<'a> {
     }
 
     fn has_older_waiter(&self, pop: &Request) -> bool {
-        self.awaited.any()
+        self.blocked.awaited().any()
             && pop
                 .spec
                 .keys_of(&pop.args.slices())
-                .any(|key| !self.awaited.queues_of(pop.db, key).is_empty())
+                .any(|key| self.blocked.awaited().is_awaited(pop.db, key))
     }
 
     /// Whether a subscriber could see the keyspace events of later writes before this message. The

@@ -8,6 +8,7 @@
 //! A full queue applies backpressure. If the client still does not read, the queue *overflows*:
 //! all input is discarded from then on, so that the client's write returns and it sees the error.
 
+mod pending;
 mod waits;
 
 use std::collections::VecDeque;
@@ -26,11 +27,14 @@ use kvd_core::resp::OutputBuffer;
 use tokio::io::{AsyncReadExt as _, AsyncWrite as _, AsyncWriteExt as _};
 use tokio::time::{Instant, timeout, timeout_at};
 
+pub(super) use self::pending::Activity;
+use self::pending::WriteReport;
 use super::request_memory::RequestMemory;
 use crate::admission::{Admission, Grant, Pool};
 use crate::env::Stream;
 use crate::metrics::Metrics;
 use crate::server::clients::ClientEntry;
+use crate::server::departed::DepartedClients;
 use crate::server::request::Request;
 
 /// Input buffers grow in steps of this size, whatever length a request announces.
@@ -86,6 +90,15 @@ pub(super) struct Socket {
     mode: InputMode,
     /// The client has closed its writing side. It may still read.
     eof: bool,
+    /// The end of the input or a reset has been read.
+    has_input_ended: bool,
+    /// The kernel reports the client's close, even while nothing reads from the stream.
+    is_close_reported: bool,
+    /// Since when the current wait has been watching the stream without getting input.
+    silent_since: Option<Instant>,
+    /// See [`Self::has_given_up`].
+    has_closed_late: bool,
+    report: WriteReport,
     /// A reply was abandoned, so no later one may be sent.
     is_broken: bool,
     pub(crate) out: OutputBuffer,
@@ -126,8 +139,14 @@ impl Socket {
         entry: Arc<ClientEntry>,
         metrics: Arc<Metrics>,
         admission: Arc<Admission>,
+        departed: Arc<DepartedClients>,
     ) -> Self {
         Socket {
+            has_input_ended: false,
+            is_close_reported: departed.watch(&entry, &stream),
+            silent_since: None,
+            has_closed_late: false,
+            report: WriteReport::new(departed),
             close_searches: admission.close_searches.clone(),
             searched: None,
             memory: RequestMemory::new(admission, entry.clone()),
@@ -176,6 +195,17 @@ impl Socket {
 
     pub(super) fn is_half_closed(&self) -> bool {
         self.eof
+    }
+
+    /// Whether the client has stopped waiting for replies. One that only closes its writing side does so
+    /// right behind its last request.
+    pub(super) fn has_given_up(&self) -> bool {
+        self.has_closed_late || self.is_broken
+    }
+
+    /// Begins a new wait. The stream may not have been watched since the last one.
+    pub(super) fn forget_silence(&mut self) {
+        self.silent_since = None;
     }
 
     pub(super) fn has_overflowed(&self) -> bool {
@@ -286,9 +316,11 @@ impl Socket {
         let mut room = (&mut self.input).limit(needed.max(INPUT_KEPT));
         let read = ready!(pin!(self.stream.read_buf(&mut room)).poll(cx));
         let Ok(count @ 1..) = read else {
-            self.record_close();
+            self.record_close(read.is_err());
             return Poll::Ready(Err(Disconnected));
         };
+        self.report.input_keys = None;
+        self.silent_since = None;
         self.metrics.input_bytes.fetch_add(count as u64, Relaxed);
         Poll::Ready(Ok(()))
     }
@@ -301,21 +333,34 @@ impl Socket {
         if keep && !chunk.is_empty() {
             self.read_ahead.push_back(chunk);
         }
-        let read = ready!(read);
+        let Poll::Ready(read) = read else {
+            self.silent_since.get_or_insert_with(Instant::now);
+            return Poll::Pending;
+        };
         if !matches!(read, Ok(1..)) {
-            self.record_close();
+            self.record_close(read.is_err());
         }
         let count = read.map_err(|_| Disconnected)?;
-        if keep {
+        self.silent_since = None;
+        if keep && count > 0 {
             self.set_read_ahead_bytes(self.read_ahead_bytes + count);
+            self.report.input_keys = None;
+            self.report_rest();
         }
         self.eof = count == 0;
         self.metrics.input_bytes.fetch_add(count as u64, Relaxed);
         Poll::Ready(Ok(()))
     }
 
-    fn record_close(&self) {
-        self.entry.cancellation.close();
+    fn record_close(&mut self, is_reset: bool) {
+        if !std::mem::replace(&mut self.has_input_ended, true) {
+            self.has_closed_late = is_reset
+                || self
+                    .silent_since
+                    .is_some_and(|since| since.elapsed() >= ARRIVAL_GRACE);
+            self.report.departed.record_close(&self.entry);
+            self.report_rest();
+        }
         self.memory.report_closed();
     }
 
@@ -326,9 +371,20 @@ impl Socket {
     /// Ready once some output has moved on. The flush is part of it, so that a blocked flush also
     /// reads ahead, times out and notices a kill.
     fn poll_send(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), Disconnected>> {
-        if self.is_broken {
+        if !self.is_broken && ready!(self.poll_write_and_flush(cx)).is_ok() {
+            return Poll::Ready(Ok(()));
+        }
+        self.is_broken = true;
+        if self.entry.cancellation.is_cancelled() || !self.has_pending_writes() {
             return Poll::Ready(Err(Disconnected));
         }
+        // The writes that have been read are still executed.
+        self.out = OutputBuffer::new();
+        self.unflushed = false;
+        Poll::Ready(Ok(()))
+    }
+
+    fn poll_write_and_flush(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), Disconnected>> {
         let writes = !self.out.is_empty();
         if writes {
             ready!(self.poll_write(cx))?;
@@ -406,7 +462,9 @@ impl Socket {
                 .transpose()?;
         }
         while self.has_output() {
+            let activity = self.begin_blocked_send();
             Box::pin(self.send_blocked()).await?;
+            self.end_blocked_send(activity);
         }
         self.entry.record_flush();
         Ok(())
@@ -459,6 +517,8 @@ impl Socket {
         if !self.has_overflowed() {
             self.discard_input(InputMode::Closing);
         }
+        self.end_writes();
+        self.set_activity(Activity::Waiting);
         self.flush().await?;
         // TLS writes a last record, which can block.
         let Ok(Ok(())) = timeout(LINGER, self.stream.shutdown()).await else {

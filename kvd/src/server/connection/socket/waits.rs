@@ -10,7 +10,7 @@ use std::time::Duration;
 use futures_util::FutureExt as _;
 use tokio::time::{sleep, timeout};
 
-use super::{Disconnected, INPUT_KEPT, INPUT_STEP, InputMode, READ_AHEAD_AFTER, Socket};
+use super::{Activity, Disconnected, INPUT_KEPT, INPUT_STEP, InputMode, READ_AHEAD_AFTER, Socket};
 use crate::admission::limits::{
     BATCH_BYTES_MAX, CLOSE_SEARCH_BYTES, HIGH_DELAY, LARGE_BYTES, SENDER_TIME,
 };
@@ -29,11 +29,13 @@ impl Socket {
         bytes: usize,
     ) -> Result<(), Disconnected> {
         if let Some(mut wait) = self.memory.reserve(kind, bytes) {
+            self.set_activity(Activity::Waiting);
             tokio::select! {
                 biased;
                 () = wait.until_granted() => {}
                 () = until(&self.entry, ClientEntry::is_killed) => return Err(Disconnected),
             }
+            self.set_activity(Activity::Planning);
             self.memory.end_wait(wait);
         }
         // The grant covers what is left of that input.
@@ -46,7 +48,16 @@ impl Socket {
         if bytes >= LARGE_BYTES
             && let Some(mut wait) = self.memory.reserve(RequestKind::Write, bytes)
         {
-            if !self.watching(pin!(wait.unless_refused())).await {
+            let departed = self.report.departed.clone();
+            let client = self.entry.clone();
+            let may_go_on = async {
+                tokio::select! {
+                    biased;
+                    is_granted = wait.unless_refused() => is_granted,
+                    () = departed.until_first(&client) => true,
+                }
+            };
+            if !self.watching(pin!(may_go_on)).await {
                 self.entry.cancellation.cancel();
             }
             self.memory.end_wait(wait);
@@ -108,10 +119,31 @@ impl Socket {
         }
     }
 
+    /// Drops the `work` of a blocking pop at once if the client has given up, and otherwise as
+    /// [`unless_gone`](Self::unless_gone) does.
+    pub(crate) async fn unless_given_up<T>(
+        &mut self,
+        work: impl Future<Output = T>,
+        grace: Duration,
+    ) -> Option<T> {
+        let gone = async {
+            if self.pump_until_eof().await.is_ok() && !self.has_given_up() {
+                sleep(grace).await;
+            }
+        };
+        tokio::select! {
+            biased;
+            () = gone => None,
+            done = work => Some(done),
+        }
+    }
+
     /// Completes `work`. If a queue asks for it, watches for the client's close meanwhile.
     pub(crate) async fn watching<T>(&mut self, work: impl Future<Output = T> + Unpin) -> T {
         let watch = async {
-            until(&self.entry, |entry| entry.cancellation.is_watched()).await;
+            if self.is_close_reported {
+                until(&self.entry, needs_watch).await;
+            }
             Box::pin(self.watch_client()).await
         };
         let done = tokio::select! {
@@ -147,16 +179,15 @@ impl Socket {
         work: impl Future<Output = T>,
     ) -> Result<Option<T>, Disconnected> {
         let gone = async {
-            until(&self.entry, |entry| {
-                entry.cancellation.is_watched() || entry.is_killed()
-            })
-            .await;
+            until(&self.entry, |entry| needs_watch(entry) || entry.is_killed()).await;
             sleep(READ_AHEAD_AFTER).await;
             // Read only a little ahead, so that a long pipeline keeps its backpressure.
             let bytes_max = INPUT_KEPT.min(self.query_bytes_max / 2);
             while !self.is_broken {
-                let read_ahead = self.unprocessed_bytes() < bytes_max;
-                self.is_broken = self.transfer(read_ahead).await.is_err();
+                let read_ahead = self.unprocessed_bytes() < bytes_max
+                    || self.entry.cancellation.is_closed()
+                        && self.may_read_ahead(CLOSE_SEARCH_BYTES);
+                self.is_broken |= self.transfer(read_ahead).await.is_err();
             }
         };
         let done = tokio::select! {
@@ -175,7 +206,8 @@ impl Socket {
     async fn watch_client(&mut self) -> Infallible {
         self.read_ahead_to(INPUT_STEP).await;
         if self.may_search() {
-            sleep(HIGH_DELAY.saturating_sub(self.memory.waited())).await;
+            let closed = until(&self.entry, |entry| entry.cancellation.is_closed());
+            let _ = timeout(HIGH_DELAY.saturating_sub(self.memory.waited()), closed).await;
             let ticket = Ticket::new(WorkClass::Long, CLOSE_SEARCH_BYTES, None);
             if let Ok(grant) = self.close_searches.take(&ticket, ticket.bytes).await {
                 self.search_close(grant).await;
@@ -218,9 +250,14 @@ impl Socket {
 
     fn may_read_ahead(&self, bytes_max: usize) -> bool {
         self.mode == InputMode::Keep
-            && !self.entry.cancellation.is_closed()
+            && !self.has_input_ended
             && self.unprocessed_bytes() < bytes_max.min(self.query_bytes_max / 2)
     }
+}
+
+/// After a close, other writers wait to learn what the rest of the input holds.
+fn needs_watch(entry: &ClientEntry) -> bool {
+    entry.cancellation.is_watched() || entry.cancellation.is_closed()
 }
 
 /// Waits for a `condition` whose change wakes the connection.
