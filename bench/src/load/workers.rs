@@ -11,9 +11,10 @@ use tokio::task::{JoinSet, LocalSet};
 use super::driver::{self, Caller, Schedule};
 use super::multiplexed::{Multiplexed, Packet};
 use crate::sample::Load;
+use crate::template::Template;
 
 /// Enough that no push waits behind another on its connection.
-const PUSHERS: u32 = 50;
+pub(crate) const PUSHERS: u32 = 50;
 
 /// The workers have this long to block before the first push: about ten of the slowest commits.
 const BLOCKING_TIME: Duration = Duration::from_millis(250);
@@ -27,8 +28,23 @@ pub(crate) enum PushEnd {
     Reply,
 }
 
+/// How the pushers reach the server.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Producers {
+    OwnConnections,
+    OneConnection,
+    /// They share a connection, and follow each push with LTRIM.
+    OneConnectionTrimming,
+}
+
 /// Pushes one job for each call of the schedule. A worker blocks again as soon as it has one.
-pub(crate) fn run(port: u16, workers: u32, end: PushEnd, schedule: Schedule) -> Result<Load> {
+pub(crate) fn run(
+    port: u16,
+    workers: u32,
+    producers: Producers,
+    end: PushEnd,
+    schedule: Schedule,
+) -> Result<Load> {
     // An earlier run may have left a job in its list.
     static RUNS: AtomicU32 = AtomicU32::new(0);
     let jobs = Rc::new(JobList {
@@ -40,12 +56,23 @@ pub(crate) fn run(port: u16, workers: u32, end: PushEnd, schedule: Schedule) -> 
         for connection in Multiplexed::connect(port, workers).await? {
             working.spawn_local(work(connection, jobs.clone()));
         }
-        let connections = Multiplexed::connect(port, PUSHERS).await?;
-        let pushers = connections.into_iter().map(|connection| Pusher {
-            connection,
-            jobs: jobs.clone(),
-            end,
-        });
+        let count = if producers == Producers::OwnConnections {
+            PUSHERS
+        } else {
+            1
+        };
+        let connections = Multiplexed::connect(port, count).await?;
+        let connections: Vec<_> = connections.into_iter().map(Rc::new).collect();
+        let pushers = connections
+            .iter()
+            .cycle()
+            .take(PUSHERS as usize)
+            .map(|connection| Pusher {
+                connection: connection.clone(),
+                trims: producers == Producers::OneConnectionTrimming,
+                jobs: jobs.clone(),
+                end,
+            });
         tokio::time::sleep(BLOCKING_TIME).await;
         tokio::select! {
             load = driver::drive(pushers.collect(), schedule) => load,
@@ -72,14 +99,20 @@ async fn work(connection: Multiplexed, jobs: Rc<JobList>) -> Result<()> {
 }
 
 struct Pusher {
-    connection: Multiplexed,
+    connection: Rc<Multiplexed>,
+    trims: bool,
     jobs: Rc<JobList>,
     end: PushEnd,
 }
 
 impl Caller for Pusher {
     async fn call(&mut self, index: u64) -> Result<()> {
-        let push = Packet::of(&format!("LPUSH {} {index}", self.jobs.key));
+        let key = &self.jobs.key;
+        let mut commands = vec![Template::new(&format!("LPUSH {key} {index}"), 0)];
+        if self.trims {
+            commands.push(Template::new(&format!("LTRIM {key} 0 999"), 0));
+        }
+        let push = Packet::new(&commands, [index]);
         let reply = self.connection.call(&push);
         match self.end {
             PushEnd::Reply => reply.await.map(drop),

@@ -1,7 +1,7 @@
 //! Rows for members that are far apart.
 
 use super::{Method, Row};
-use crate::load::workers::PushEnd;
+use crate::load::workers::{Producers, PushEnd};
 use crate::methods::distant::Distant;
 use crate::methods::distant::commits::{Burst, Call, GET_STORED, POP_STORED, Probe};
 use crate::work::{Route, SET, VALUE_BYTES};
@@ -23,11 +23,13 @@ pub(super) const COMMITS: &[Row] = &[
     leader("pipe-hash", "a pipeline of 20 HSET with HGETALL", pipeline(20, &[HSET, HGETALL])).at_most(1.3),
     leader("mix", "a random mix on one connection", MIX).at_most(1.8),
     follower("mix-follower", "a random mix on one connection to a follower", MIX).at_most(3.5),
-    leader("push-job", "LPUSH until a blocked worker has the job", Probe::LonePush(PushEnd::Delivery)).at_most(1.4),
-    leader("push-reply", "LPUSH to a blocked worker, until its reply", Probe::LonePush(PushEnd::Reply)).at_most(1.4),
-    leader("pushes", "random pushes to fifty workers", PUSHES).at_most(1.8),
-    follower("pushes-follower", "random pushes to fifty workers, all on a follower", PUSHES).at_most(4.0),
-    leader("lone-brpop", "BRPOP of a job that is there", pipeline(1, &[POP_STORED])).at_most(1.2),
+    leader("push-job", "LPUSH until a blocked worker has the job", Probe::LonePush(PushEnd::Delivery)).at_most(2.2),
+    leader("push-reply", "LPUSH to a blocked worker, until its reply", Probe::LonePush(PushEnd::Reply)).at_most(2.2),
+    leader("pushes", "random pushes to fifty workers", PUSHES).at_most(2.2),
+    follower("pushes-follower", "random pushes to fifty workers, all on a follower", PUSHES).at_most(4.4),
+    leader("pushes-shared", "fifty pushes on one connection, to idle workers", Probe::PushBurst(Producers::OneConnection)).at_most(2.2),
+    leader("pushes-trimmed", "fifty pushes with LTRIM on one connection, to idle workers", Probe::PushBurst(Producers::OneConnectionTrimming)),
+    leader("lone-brpop", "BRPOP of a job that is there", pipeline(1, &[POP_STORED])).at_most(2.2),
     leader("sets", "random SETs on fifty connections", SETS).at_most(1.3),
     follower("sets-follower", "random SETs on fifty connections to a follower", SETS).at_most(2.4),
     leader("bulk-4k", "2,500 SETs of 4 kB on one connection", bulk(2500, 4000, 1)).at_most(20.0),

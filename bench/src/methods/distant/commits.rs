@@ -10,7 +10,7 @@ use crate::delays::Delays;
 use crate::load::driver::Schedule;
 use crate::load::multiplexed::Packet;
 use crate::load::packets;
-use crate::load::workers::{self, PushEnd};
+use crate::load::workers::{self, PUSHERS, Producers, PushEnd};
 use crate::random::Random;
 use crate::resp::Client;
 use crate::sample::Load;
@@ -51,6 +51,8 @@ pub(crate) enum Probe {
     Pushes {
         workers: u32,
     },
+    /// One push from each caller at once, each until one of as many idle workers has its job.
+    PushBurst(Producers),
 }
 
 /// Each connection sends one pipeline to an idle system. The latency ends with the last reply.
@@ -73,7 +75,7 @@ impl Probe {
         match self {
             Probe::Burst(burst) => burst.call == [SET],
             Probe::Arrivals { calls, .. } => calls == [[SET]],
-            Probe::LonePush(_) | Probe::Pushes { .. } => false,
+            Probe::LonePush(_) | Probe::Pushes { .. } | Probe::PushBurst(_) => false,
         }
     }
 
@@ -102,8 +104,18 @@ impl Probe {
                     Packet::new(&templates(call, VALUE_BYTES), [index % KEYS])
                 }),
             },
-            Probe::LonePush(end) => workers::run(port, 1, end, lone),
-            Probe::Pushes { workers } => workers::run(port, workers, PushEnd::Delivery, random),
+            Probe::LonePush(end) => workers::run(port, 1, Producers::OwnConnections, end, lone),
+            Probe::Pushes { workers } => workers::run(
+                port,
+                workers,
+                Producers::OwnConnections,
+                PushEnd::Delivery,
+                random,
+            ),
+            Probe::PushBurst(producers) => {
+                let burst = Schedule::closed(PUSHERS.into());
+                workers::run(port, PUSHERS, producers, PushEnd::Delivery, burst)
+            }
         };
         Ok(vec![load?])
     }
