@@ -20,13 +20,13 @@ fn with_cluster(size: usize, test: impl FnOnce(&mut [Node])) {
     test(&mut nodes);
 }
 
-pub(super) fn until_blocked(node: &Node, clients: u64) {
+pub(crate) fn until_blocked(node: &Node, clients: u64) {
     until("the number of blocked clients is reached", || {
         node.info_number("blocked_clients") == clients
     });
 }
 
-pub(super) fn blocked(node: &Node, requests: &str) -> Client {
+pub(crate) fn blocked(node: &Node, requests: &str) -> Client {
     let (mut client, before) = (node.client(), node.info_number("blocked_clients"));
     client.say(requests);
     until_blocked(node, before + 1);

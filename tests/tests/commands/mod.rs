@@ -30,3 +30,4 @@ pub(crate) mod script_results;
 pub(crate) mod scripting;
 pub(crate) mod slow_scripts;
 pub(crate) mod transactions;
+mod woken_workers;

@@ -4,6 +4,7 @@ mod cold;
 pub(crate) mod delays;
 mod directory;
 pub(crate) mod disks;
+mod impatient;
 mod leaders;
 mod progress;
 mod resolver;

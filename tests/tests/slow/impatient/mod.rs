@@ -1,0 +1,5 @@
+//! Clients that time out, close and reconnect while writes stall.
+
+mod jobs;
+mod stall;
+mod writes;

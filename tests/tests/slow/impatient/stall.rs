@@ -1,0 +1,133 @@
+//! Holds the writes of a cluster until the test lets them go.
+
+use std::path::Path;
+
+use kvd::resp::Reply;
+use kvd_tests::{
+    Client, Node, assert_equal_replicas, assert_error, join, leader, request, until, words,
+};
+
+use crate::dialogue::{Dialogue as _, shown};
+use crate::slow::delays::{HANG, delay, delayable, release};
+
+/// With these flags a stall causes no election and no refusal.
+pub(super) const PATIENT: &[&str] = &[
+    "--hold=60s",
+    "--election-timeout=5s",
+    "--heartbeat-interval=75ms",
+    "--busy-reply-threshold=0",
+];
+
+const SCRIPT_RUNS: &str = "the endless script runs";
+
+/// Members whose disks can be delayed. The first one leads.
+pub(super) fn members(root: &Path, count: usize, flags: &[&str]) -> Vec<Node> {
+    let node = |n| delayable(Node::new(root, &format!("node{n}"), "redb")).with(flags);
+    let mut nodes: Vec<Node> = (0..count).map(node).collect();
+    join(&mut nodes);
+    assert_equal_replicas(&nodes);
+    let first = leader(&nodes);
+    nodes.swap(0, first);
+    nodes
+}
+
+#[derive(Debug, Clone, Copy)]
+pub(super) enum StallCause {
+    Script,
+    HungSync,
+    ClientPause,
+}
+
+pub(super) struct Stall<'n> {
+    cause: StallCause,
+    leader: &'n Node,
+    /// The client whose command causes it.
+    client: Client,
+}
+
+impl<'n> Stall<'n> {
+    /// Returns when the writes of the last node's clients have to wait. The first node leads.
+    pub(super) fn begin(cause: StallCause, nodes: &'n [Node]) -> Self {
+        let leader = &nodes[0];
+        let mut client = leader.client();
+        match cause {
+            StallCause::Script => {
+                let runs = || leader.log().matches(SCRIPT_RUNS).count();
+                let before = runs();
+                let script = "redis.log(redis.LOG_WARNING, ARGV[1]) while true do end";
+                client.send(&["EVAL", script, "0", SCRIPT_RUNS]).unwrap();
+                until(SCRIPT_RUNS, || runs() > before);
+            }
+            StallCause::HungSync => {
+                delay(leader, "sync", HANG, "/");
+                until_read(leader, || send(&mut client, &["SET stalled 1"]));
+            }
+            StallCause::ClientPause => {
+                client = nodes[nodes.len() - 1].client();
+                client.asks("CLIENT PAUSE 3600000 WRITE", "OK");
+            }
+        }
+        Stall {
+            cause,
+            leader,
+            client,
+        }
+    }
+
+    pub(super) fn end(mut self) {
+        match self.cause {
+            StallCause::Script => {
+                self.leader.client().asks("SCRIPT KILL", "OK");
+                assert_error(self.client.receive().unwrap(), "killed by user");
+            }
+            StallCause::HungSync => release(self.leader),
+            StallCause::ClientPause => self.client.asks("CLIENT UNPAUSE", "OK"),
+        }
+    }
+}
+
+/// Sends a pipeline, and returns its size in bytes. Spaces separate the words of a command.
+pub(super) fn send(client: &mut Client, commands: &[&str]) -> usize {
+    let bytes: Vec<u8> = commands
+        .iter()
+        .flat_map(|command| request(&words(command)))
+        .collect();
+    client.send_raw(&bytes).unwrap();
+    bytes.len()
+}
+
+/// Waits until the node has read the bytes that `sending` counts. No other client may send meanwhile.
+pub(super) fn until_read(node: &Node, sending: impl FnOnce() -> usize) {
+    let mut monitor = node.client();
+    let mut own_bytes = 0;
+    let mut bytes_of_others = || {
+        own_bytes += send(&mut monitor, &["INFO stats"]);
+        let info = shown(&monitor.receive().unwrap());
+        let total = info
+            .lines()
+            .find_map(|line| line.strip_prefix("total_net_input_bytes:"));
+        total.unwrap().parse::<usize>().unwrap() - own_bytes
+    };
+    let expected = bytes_of_others() + sending();
+    until("the node has read the requests", || {
+        bytes_of_others() >= expected
+    });
+}
+
+/// A new client whose pipeline the node has wholly read.
+pub(super) fn waiting(node: &Node, commands: &[&str]) -> Client {
+    let mut client = node.client();
+    until_read(node, || send(&mut client, commands));
+    client
+}
+
+/// Repeats a command on new connections until its reply is no error.
+pub(super) fn answered(node: &Node, command: &str) -> Reply {
+    let mut answer = None;
+    until(&format!("{command} is answered"), || {
+        let reply = node.client().try_call(&words(command));
+        answer = reply.ok().filter(|reply| !reply.is_error());
+        answer.is_some()
+    });
+    answer.unwrap()
+}
