@@ -34,7 +34,8 @@ fn has_queued_writes(node: &Node) -> bool {
 /// The stall lasts until the leader has served or closed all workers.
 fn push_to_ten_workers(leader: &Node, stall: impl FnOnce(), heal: impl FnOnce()) {
     let workers: Vec<Client> = (0..10).map(|_| blocked(leader, "BRPOP q 0")).collect();
-    let push = format!("ONCE {:032} 1 LPUSH q 0 1 2 3 4 5 6 7 8 9", 1);
+    let token = shown(&answered(leader, "ONCE.TOKEN"));
+    let push = format!("ONCE {token} 1 LPUSH q 0 1 2 3 4 5 6 7 8 9");
     let mut producer = leader.client();
     stall();
     producer.say(&push);
@@ -168,12 +169,17 @@ fn a_pop_on_a_follower_that_lags_tries_its_keys_in_order() {
         let mut producer = nodes[0].client();
         for _ in 0..rounds(4, 30) {
             let mut worker = blocked(follower, "BLPOP high low 0");
-            // The follower sees `a` when the others have committed all four writes.
-            delay(follower, "sync", Duration::from_millis(200), "/");
+            // Each change of the delay ends one sync. The follower gets `a` as a committed entry,
+            // and applies it when the others have committed all four writes.
+            delay(follower, "sync", HANG, "/");
+            producer.run("INCR round");
             producer.asks("RPUSH low a", "1");
+            delay(follower, "sync", 2 * HANG, "/");
+            pause("the follower receives `a`", Duration::from_millis(100));
             let taken = producer.run("LPOP low");
             producer.asks("RPUSH high b", "1");
             producer.asks("RPUSH low c", "1");
+            delay(follower, "sync", Duration::from_millis(100), "/");
             worker.hears(if taken == Reply::Null {
                 "[low a]"
             } else {
