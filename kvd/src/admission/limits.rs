@@ -12,7 +12,7 @@ pub(crate) const REVIEW_INTERVAL: Duration = Duration::from_millis(50);
 /// How often a waiter wakes up by itself. Thousands may be waiting.
 pub(crate) const WAKE_INTERVAL: Duration = Duration::from_millis(100);
 /// After this wait a connection watches for its client's close. Ordinary commands end sooner.
-pub(super) const WATCH_AFTER: Duration = Duration::from_millis(20);
+pub(crate) const WATCH_AFTER: Duration = Duration::from_millis(20);
 /// A client that closes sooner never meant to wait, so it says nothing about the others' timeouts.
 pub(super) const PATIENCE_MIN: Duration = Duration::from_millis(80);
 /// A queue's delay is high from here on. Commits, checkpoints and elections cause less.

@@ -149,9 +149,7 @@ impl Proposer {
             _ => self.forwards.is_reached(),
         };
         if has_leader && let Some(busy) = busy {
-            // A further script may be the same endless one, from a client that has tried again.
-            let stays =
-                |job: &Job| job.waits_for_scripts() || job.is_unattended() && !job.has_scripts;
+            let stays = |job: &Job| job.waits_for_scripts() || job.is_unattended();
             reject(self.extract_queued(|job| !stays(job)), &busy);
         }
         refuse(self.extract_queued(|job| {

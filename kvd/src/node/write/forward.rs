@@ -28,6 +28,7 @@ use crate::raft::apply::entries::outcome::AppliedBatch;
 use crate::raft::apply::fetch::starts_with_blocking;
 use crate::raft::entry::Group;
 use crate::raft::large::{extra_commit_time, on_worker_if_large};
+use crate::raft::steps::StepMark;
 use crate::raft::{Member, NodeId};
 
 /// The member that batches are forwarded to.
@@ -98,7 +99,7 @@ impl Proposer {
         let deadline = Instant::now() + self.forward_patience() - self.core.settings.write_timeout;
         let mut jobs = Vec::with_capacity(groups.len());
         let queue = |mut group: Group| {
-            group.is_attempt = starts_with_blocking(&group);
+            group.is_attempt = begins_with_pop(&group);
             let commands = group.len().max(1);
             let (mut job, outcome) = Job::new(group, Duration::ZERO);
             job.ticket.deadline = deadline;
@@ -325,6 +326,14 @@ impl Proposer {
                 _ => this.try_again(vec![job]),
             }
         })
+    }
+}
+
+/// Restores [`Group::is_attempt`], which is not on the wire. A pop inside a transaction never waits.
+fn begins_with_pop(group: &Group) -> bool {
+    match &group.steps {
+        Some(steps) => steps.at(0) == StepMark::BeginsAttempt,
+        None => group.len() == 1 && starts_with_blocking(group),
     }
 }
 

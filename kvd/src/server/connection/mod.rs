@@ -289,6 +289,14 @@ impl Connection {
             .execute(&mut self.session, &mut self.output, self.planner.batch())
     }
 
+    /// Executes the batch while a later request has been parsed already.
+    async fn execute_before_request(&mut self) -> Result<(), Disconnected> {
+        self.output.socket().set_has_unplanned_request(true);
+        let executed = self.execute_batch().await;
+        self.output.socket().set_has_unplanned_request(false);
+        executed
+    }
+
     #[inline]
     fn may_wait(&self, request: &Request) -> bool {
         self.shared.clients.pause.any()
@@ -299,7 +307,7 @@ impl Connection {
     /// Waits for what must precede the planning of a request. Returns whether it may run.
     async fn wait_for(&mut self, request: &mut Request) -> Result<bool, Disconnected> {
         if let Some(paused) = Paused::of_request(&self.shared, &self.session, request).await {
-            self.execute_batch().await?;
+            self.execute_before_request().await?;
             if self.session.is_closing() {
                 return Ok(false);
             }
@@ -323,7 +331,7 @@ impl Connection {
             return Ok(false);
         }
         if needs_index_check(&self.session, request) {
-            self.execute_batch().await?;
+            self.execute_before_request().await?;
             if self.session.is_closing() {
                 return Ok(false);
             }

@@ -306,8 +306,8 @@ impl DepartedClients {
         let departure = Departure {
             client,
             place: state.last_place,
-            at: Instant::now(),
             is_counted: false,
+            first_blocked_at: None,
             is_reading: false,
         };
         state.by_client.insert(departure.client.id, departure);
@@ -384,8 +384,7 @@ impl DepartedClients {
             if is_stuck || waited.min(without_leader) > settings.hold {
                 return Some(outcome::cluster_down());
             }
-            busy.clone()
-                .filter(|_| is_open || has_scripts([&write.group]))
+            busy.clone().filter(|_| is_open)
         };
         let state = &mut *self.state.locked();
         self.notice_hangups(state);

@@ -13,7 +13,7 @@ use super::key_set::{KeySet, KeyUnion};
 use crate::server::clients::ClientEntry;
 
 /// A client that has left resets its connection within this time of getting a reply.
-const RESET_TIME: Duration = Duration::from_millis(100);
+const RESET_TIME: Duration = Duration::from_millis(250);
 
 /// The writes that one connection has yet to finish.
 pub(crate) struct PendingWrites {
@@ -54,7 +54,8 @@ impl PendingWrites {
 pub(super) struct Departure {
     pub(super) client: Arc<ClientEntry>,
     pub(super) place: u64,
-    pub(super) at: Instant,
+    /// When its socket was first seen to take no replies after the close.
+    pub(super) first_blocked_at: Option<Instant>,
     /// It has been counted as queued work.
     pub(super) is_counted: bool,
     /// It has only closed its writing side, and reads slowly. Other clients must not wait for that.
@@ -90,7 +91,10 @@ pub(super) fn release<'d>(
         .collect();
     for departure in departures {
         let writes = departure.client.writes.locked();
-        departure.is_reading |= writes.is_send_blocked && departure.at.elapsed() >= RESET_TIME;
+        if writes.is_send_blocked {
+            let since = departure.first_blocked_at.get_or_insert_with(Instant::now);
+            departure.is_reading |= since.elapsed() >= RESET_TIME;
+        }
         if !departure.is_reading {
             claims.entry(writes.place).or_default().batch = writes.batch.clone();
             claims.entry(departure.place).or_default().rest = writes.rest.clone();

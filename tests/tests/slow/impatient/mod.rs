@@ -1,5 +1,6 @@
 //! Clients that time out, close and reconnect while writes stall.
 
+mod closed;
 mod jobs;
 mod stall;
 mod writes;

@@ -1,6 +1,8 @@
 //! Executes cheap reads on the I/O thread, and encodes their replies straight into the output.
 //! A read whose reply or work turns out long starts again on a worker, as does a miss that may wait.
 
+use std::pin::pin;
+
 use kvd_core::command::{Call, Flags, REPLY_BYTES_MAX, Role};
 use kvd_core::keyspace::{Lookups, View};
 use kvd_core::resp::{OutputBuffer, Protocol, Reply};
@@ -11,6 +13,7 @@ use super::segment::has_counted_work;
 use crate::admission::limits::OWN_REPLY_BYTES;
 use crate::node::Reading;
 use crate::server::connection::batch::{BatchStep, commands};
+use crate::server::connection::socket::Socket;
 use crate::server::proposed::BatchError;
 use crate::server::reads::{INLINE_READS_MAX, InlineAccess, ReadAttempts, failed};
 use crate::server::replies::BATCH_BYTES_MAX;
@@ -66,20 +69,23 @@ pub(super) fn are_possible(session: &Session, steps: &[BatchStep]) -> bool {
 pub(super) async fn answer_some(
     shared: &Shared,
     session: &mut Session,
-    out: &mut OutputBuffer,
+    socket: &mut Socket,
     steps: &[BatchStep],
     started: Instant,
 ) -> Result<usize, BatchError> {
     let views = &shared.reader.views;
     let mut attempts = ReadAttempts::new(session.read_level());
     let ran = loop {
-        let (reading, _) = views.checked(session, &mut attempts, &[], None).await?;
+        let (reading, _) = socket
+            .watching(pin!(views.checked(session, &mut attempts, &[], None)))
+            .await?;
         views.check_slots(&reading, commands(steps))?;
         // The barrier may have brought a change of the user, which the general path handles.
         let grant = session.login().grant();
         if commands(steps).any(|request| request.grant != grant) {
             return Ok(0);
         }
+        let out = &mut socket.out;
         let mark = out.mark();
         match answer_from(shared, session.protocol(), out, &reading, steps) {
             Ok(ran) if attempts.must_repeat(ran.met_due) => out.roll_back(&mark),

@@ -1,6 +1,7 @@
 //! Runs the handler of a session command, and does around it what needs the socket: writes pending
 //! push messages first, or gives the handler up when the client goes.
 
+use std::pin::pin;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -14,7 +15,7 @@ use tokio::time::Instant;
 use super::sync::sync;
 use crate::server::connection::batch::BatchStep;
 use crate::server::connection::output::ReplyWriter;
-use crate::server::connection::socket::{Disconnected, HALF_CLOSE_GRACE};
+use crate::server::connection::socket::{Activity, Disconnected, HALF_CLOSE_GRACE};
 use crate::server::handlers::{handle, handshake, parse_action, publish};
 use crate::server::host::internal;
 use crate::server::request::Request;
@@ -217,7 +218,13 @@ async fn dispatch(
             }
             reply
         }
-        _ => Some(handle(session, shared, action).await),
+        _ => {
+            let socket = output.socket();
+            let activity = socket.set_activity(Activity::Watching);
+            let reply = socket.watching(pin!(handle(session, shared, action))).await;
+            socket.set_activity(activity);
+            Some(reply)
+        }
     }
 }
 

@@ -106,7 +106,7 @@ impl BatchExecutor {
                 .and_then(|rules| rules.proposal(steps));
             output.socket().forget_silence();
             if let Some(pop) = steps[0].attempt() {
-                output.socket().set_activity(Activity::Writing);
+                output.socket().set_activity(Activity::Watching);
                 let behind = &steps[1..proposal.map_or(1, Segment::len)];
                 let saves_commit = behind.iter().any(BatchStep::writes)
                     && Box::pin(blocking::is_worth_trying(
@@ -122,10 +122,9 @@ impl BatchExecutor {
                 }
             }
             let segment = proposal.unwrap_or_else(|| segment::unlogged(steps));
-            let activity = match segment {
-                Segment::Proposal(_) => Activity::Writing,
-                Segment::Reads(_) => Activity::Reading,
-                Segment::Single => Activity::Waiting,
+            let activity = match steps[0] {
+                BatchStep::Local(..) | BatchStep::Blocking(_) => Activity::Waiting,
+                _ => Activity::Watching,
             };
             output.socket().set_activity(activity);
             if has_writes
@@ -228,10 +227,6 @@ async fn run(
     segment: Segment,
 ) -> Result<Result<(), BatchError>, Disconnected> {
     let is_bulk = batch.is_bulk();
-    // A later pop must know whether its client gives up during this segment.
-    if batch.has_attempt() || matches!(batch.steps().last(), Some(BatchStep::Blocking(_))) {
-        session.entry.cancellation.watch();
-    }
     let steps = &batch.steps()[..segment.len()];
     let started = Instant::now();
     if steps[0].runs_alone()

@@ -29,7 +29,7 @@ pub(super) async fn answer_some(
     if may_inline {
         let socket = output.socket();
         let pending = socket.out.len();
-        match inline_reads::answer_some(shared, session, &mut socket.out, steps, started).await {
+        match inline_reads::answer_some(shared, session, socket, steps, started).await {
             Ok(0) => {}
             Ok(answered) => {
                 batch.discard(answered);
@@ -41,9 +41,6 @@ pub(super) async fn answer_some(
         }
     }
     let requests: Vec<Request> = commands(steps).cloned().collect();
-    if requests.iter().any(|request| request.spec.is_query()) {
-        session.entry.cancellation.watch();
-    }
     let read = Box::pin(shared.reader.read_some(session, requests, may_inline));
     let read = Box::pin(output.socket().while_connected(read)).await?;
     let replies = match read {

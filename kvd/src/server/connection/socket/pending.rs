@@ -14,10 +14,8 @@ use crate::server::departed::{DepartedClients, KeySet, PendingWrites};
 pub(crate) enum Activity {
     /// It reads or plans requests, so any write may follow.
     Planning,
-    /// It waits for a proposal, and reads to the end of the input after a close.
-    Writing,
-    /// It executes reads, or sends replies. Only the input that it has read counts.
-    Reading,
+    /// It executes a step, and reads to the end of the input after a close.
+    Watching,
     /// It may wait for any time without looking at its input, so that is parsed beforehand.
     Waiting,
 }
@@ -34,6 +32,8 @@ pub(super) struct WriteReport {
     pub(super) input_keys: Option<KeySet>,
     #[new(default)]
     has_planned_writes: bool,
+    #[new(default)]
+    has_unplanned_request: bool,
 }
 
 impl Socket {
@@ -43,6 +43,11 @@ impl Socket {
         let previous = std::mem::replace(&mut self.report.activity, activity);
         self.report_rest();
         previous
+    }
+
+    /// Records whether a request has left the input, and is not in the batch yet.
+    pub(crate) fn set_has_unplanned_request(&mut self, has_one: bool) {
+        self.report.has_unplanned_request = has_one;
     }
 
     /// Records that the batch has writes.
@@ -62,7 +67,9 @@ impl Socket {
 
     /// Whether a write has been read, and has not finished.
     pub(crate) fn has_pending_writes(&mut self) -> bool {
-        self.report.has_planned_writes || !self.input_keys().is_empty()
+        self.report.has_planned_writes
+            || self.report.has_unplanned_request
+            || !self.input_keys().is_empty()
     }
 
     /// Reports that the socket takes no replies. The result is for [`Self::end_blocked_send`].
@@ -73,7 +80,7 @@ impl Socket {
         if self.report.has_planned_writes {
             return self.report.activity;
         }
-        self.set_activity(Activity::Reading)
+        self.set_activity(Activity::Watching)
     }
 
     pub(super) fn end_blocked_send(&mut self, previous: Activity) {
@@ -86,8 +93,8 @@ impl Socket {
     pub(super) fn report_rest(&mut self) {
         let is_known = match self.report.activity {
             Activity::Planning => false,
-            Activity::Writing => self.has_input_ended,
-            Activity::Reading => self.has_input_ended || self.unprocessed_bytes() == 0,
+            _ if self.report.has_unplanned_request => false,
+            Activity::Watching => self.has_input_ended,
             Activity::Waiting => self.has_input_ended || !self.has_read_ahead(),
         };
         if is_known || !self.report.is_rest_unknown {

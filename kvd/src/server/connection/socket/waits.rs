@@ -10,9 +10,9 @@ use std::time::Duration;
 use futures_util::FutureExt as _;
 use tokio::time::{sleep, timeout};
 
-use super::{Activity, Disconnected, INPUT_KEPT, INPUT_STEP, InputMode, READ_AHEAD_AFTER, Socket};
+use super::{ARRIVAL_GRACE, Activity, Disconnected, INPUT_KEPT, INPUT_STEP, InputMode, Socket};
 use crate::admission::limits::{
-    BATCH_BYTES_MAX, CLOSE_SEARCH_BYTES, HIGH_DELAY, LARGE_BYTES, SENDER_TIME,
+    BATCH_BYTES_MAX, CLOSE_SEARCH_BYTES, HIGH_DELAY, LARGE_BYTES, SENDER_TIME, WATCH_AFTER,
 };
 use crate::admission::{Grant, Ticket, WorkClass};
 use crate::server::clients::{ClientEntry, Clients};
@@ -109,7 +109,14 @@ impl Socket {
     ) -> Option<T> {
         let gone = async {
             if self.pump_until_eof().await.is_ok() {
-                sleep(grace).await;
+                // Other writers wait for the writes behind this command.
+                let is_in_the_way = self.has_given_up() && self.has_pending_writes();
+                sleep(if is_in_the_way {
+                    grace.min(ARRIVAL_GRACE)
+                } else {
+                    grace
+                })
+                .await;
             }
         };
         tokio::select! {
@@ -138,11 +145,11 @@ impl Socket {
         }
     }
 
-    /// Completes `work`. If a queue asks for it, watches for the client's close meanwhile.
+    /// Completes `work`. If that takes long, watches for the client's close meanwhile.
     pub(crate) async fn watching<T>(&mut self, work: impl Future<Output = T> + Unpin) -> T {
         let watch = async {
             if self.is_close_reported {
-                until(&self.entry, needs_watch).await;
+                let _ = timeout(WATCH_AFTER, until(&self.entry, needs_watch)).await;
             }
             Box::pin(self.watch_client()).await
         };
@@ -179,8 +186,9 @@ impl Socket {
         work: impl Future<Output = T>,
     ) -> Result<Option<T>, Disconnected> {
         let gone = async {
-            until(&self.entry, |entry| needs_watch(entry) || entry.is_killed()).await;
-            sleep(READ_AHEAD_AFTER).await;
+            let is_urgent =
+                |entry: &ClientEntry| entry.cancellation.is_closed() || entry.is_killed();
+            let _ = timeout(WATCH_AFTER, until(&self.entry, is_urgent)).await;
             // Read only a little ahead, so that a long pipeline keeps its backpressure.
             let bytes_max = INPUT_KEPT.min(self.query_bytes_max / 2);
             while !self.is_broken {

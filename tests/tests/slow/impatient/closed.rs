@@ -1,0 +1,148 @@
+//! What becomes of the requests of closed connections, and of the clients beside them.
+
+use std::net::Shutdown;
+use std::time::Duration;
+
+use kvd_tests::proxy::Trouble;
+use kvd_tests::{Client, Node, pause, shared};
+
+use super::stall::{PATIENT, Stall, StallCause, answered, members, waiting};
+use crate::cluster::hazards::proxied::Wired;
+use crate::dialogue::{Dialogue as _, shown};
+use crate::slow::delays::delay;
+
+fn half_closed(node: &Node, commands: &[&str]) -> Client {
+    let client = waiting(node, commands);
+    client.split_writer().shutdown(Shutdown::Write).unwrap();
+    client
+}
+
+#[test]
+fn writes_to_one_key_share_commits_and_keep_their_order_and_replies() {
+    const CLIENTS: usize = 60;
+    let _shared = shared();
+    let temp = tempfile::tempdir().unwrap();
+    let nodes = members(temp.path(), 2, PATIENT);
+    nodes[0]
+        .client()
+        .run(&format!("SET big {}", "x".repeat(1_000_000)));
+    let copies = ["COPY big copy REPLACE"; 12];
+    let requests = |n: usize| match n % 30 {
+        // Apply cuts the batch among these.
+        7 => (
+            [&copies[..], &["INCR n"]].concat(),
+            format!("{}{n}", "1; ".repeat(12)),
+        ),
+        9 => (
+            vec!["MULTI", "INCR n", "GET n", "EXEC"],
+            format!("OK; QUEUED; QUEUED; [{n} {n}]"),
+        ),
+        11 => (vec!["INCR n", "SELECT 1", "DEL n"], format!("{n}; OK; 0")),
+        _ => (vec!["INCR n"], n.to_string()),
+    };
+    for node in &nodes {
+        node.client().asks("SET n 0", "OK");
+        let before = nodes[0].info_number("raft_proposed_entries");
+        let stall = Stall::begin(StallCause::Script, &nodes);
+        let clients: Vec<Client> = (1..=CLIENTS)
+            .map(|n| half_closed(node, &requests(n).0))
+            .collect();
+        stall.end();
+        for (n, mut client) in (1..).zip(clients) {
+            client.hears(&requests(n).1);
+        }
+        let entries = nodes[0].info_number("raft_proposed_entries") - before;
+        assert!(entries < CLIENTS as u64 * 2 / 3, "{entries}");
+    }
+}
+
+#[test]
+fn a_pipeline_is_finished_although_its_replies_cannot_be_sent() {
+    let _shared = shared();
+    let temp = tempfile::tempdir().unwrap();
+    let nodes = members(temp.path(), 1, PATIENT);
+    let mut client = nodes[0].client();
+    client.run(&format!("SET big {}", "x".repeat(300_000)));
+    let stall = Stall::begin(StallCause::Script, &nodes);
+    drop(waiting(
+        &nodes[0],
+        &["INCR n", "GET big", "INFO server"].repeat(10),
+    ));
+    stall.end();
+    client.asks("INCR n", "11");
+}
+
+#[test]
+fn a_long_pipeline_of_a_closed_connection_holds_up_no_other_key() {
+    let _shared = shared();
+    let temp = tempfile::tempdir().unwrap();
+    let nodes = members(temp.path(), 1, PATIENT);
+    delay(
+        &nodes[0],
+        "sync",
+        Duration::from_millis(200),
+        "groups/0/log",
+    );
+    drop(waiting(&nodes[0], &["INCR n", "CLIENT INFO"].repeat(300)));
+    let mut client = nodes[0].client();
+    client.asks("SET other 1", "OK");
+    assert_ne!(shown(&client.run("GET n")), "300");
+}
+
+#[test]
+fn a_timeout_withdraws_only_the_first_of_pipelined_pops() {
+    let _shared = shared();
+    let temp = tempfile::tempdir().unwrap();
+    let nodes = members(temp.path(), 2, PATIENT);
+    for node in &nodes {
+        node.client().asks("RPUSH q job", "1");
+        let stall = Stall::begin(StallCause::Script, &nodes);
+        let mut worker = waiting(node, &["BLPOP q 0.1", "BLPOP q 0", "DEL q"]);
+        worker.hears("*nil");
+        stall.end();
+        worker.hears("[q job]; 0");
+    }
+}
+
+#[test]
+fn requests_that_arrive_behind_a_stalled_one_take_no_job_and_overwrite_nothing() {
+    let _shared = shared();
+    let temp = tempfile::tempdir().unwrap();
+    let nodes = members(temp.path(), 2, PATIENT);
+    let leader = &nodes[0];
+    leader.client().asks("RPUSH q job", "1");
+    for stalled in ["GET a", "WATCH a", "SMEMBERS s", "SET a 1"] {
+        nodes[1].pause();
+        let clients = ["SET k older", "BRPOP q 0"].map(|behind| {
+            let mut client = waiting(leader, &[stalled]);
+            client.say(behind);
+            client
+        });
+        pause("the clients' timeout", Duration::from_secs(1));
+        drop(clients);
+        let mut client = waiting(leader, &["SET k newer GET", "RPUSH q next", "RPOP q"]);
+        nodes[1].resume();
+        client.hears("older; 2; next");
+    }
+}
+
+#[test]
+fn a_write_on_an_abandoned_link_does_not_follow_a_later_one() {
+    const HELD_BYTES: usize = 5000;
+    let _shared = shared();
+    let temp = tempfile::tempdir().unwrap();
+    let wired = Wired::start(temp.path(), 3, 3, &[]);
+    wired.lead(0);
+    let follower = &wired.nodes[1];
+    follower.client().asks("SET k first", "OK");
+    wired.trouble(1, 0, Trouble::LosesFrom(HELD_BYTES));
+    drop(waiting(
+        follower,
+        &[&format!("SET k {}", "x".repeat(HELD_BYTES))],
+    ));
+    answered(follower, "SET k newer");
+    wired.wires.heal();
+    pause("the held request arrives", Duration::from_millis(500));
+    answered(follower, "SET settled 1");
+    assert_eq!(shown(&answered(follower, "GETRANGE k 0 4")), "newer");
+}
