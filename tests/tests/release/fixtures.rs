@@ -10,16 +10,17 @@ use kvd_tests::{Node, done, repository, shared, text};
 use serde_json::Value;
 use tempfile::TempDir;
 
-use super::{level_4, level_9, level_10};
+use super::{level_4, level_9, level_10, level_12};
 use crate::preload::preload;
 
 /// Each release with the feature level of its data.
-const RELEASES: [(&str, u16); 5] = [
+const RELEASES: [(&str, u16); 6] = [
     ("0.1.0", 1),
     ("0.2.0", 4),
     ("0.3.0", 9),
     ("0.4.0", 10),
     ("0.5.0", 11),
+    ("0.6.0", 12),
 ];
 const ENGINES: [&str; 3] = ["redb", "sled", "fjall"];
 
@@ -75,6 +76,10 @@ impl Fixture {
         if level >= 10 {
             level_10::check(node, "early");
             level_10::check(node, "late");
+        }
+        if level >= 12 {
+            level_12::check(node, "early");
+            level_12::check(node, "late");
         }
     }
 

@@ -1,5 +1,5 @@
-//! The deferred commands and the unfinished refill that `tests/releases/data/create` wrote at feature
-//! level 11.
+//! The deferred commands and the unfinished refill that `tests/releases/data/create` wrote from
+//! feature level 11 on.
 
 use kvd_tests::{Node, done, shared, until};
 
@@ -25,23 +25,35 @@ const PIPELINES: [(&str, &str, u64); 12] = [
 #[test]
 fn a_replay_defers_the_commands_of_every_type_that_0_5_0_deferred() {
     let _shared = shared();
+    check_deferred_types("0.5.0", "11", &[]);
+}
+
+#[test]
+fn a_replay_defers_the_commands_that_0_6_0_deferred() {
+    let _shared = shared();
+    check_deferred_types("0.6.0", "12", &["expireat", "geosearchstore", "getex"]);
+}
+
+/// `uncut` has the commands that the release did not defer.
+fn check_deferred_types(release: &str, level: &str, uncut: &[&str]) {
     for replays_offline in [false, true] {
-        let fixture = Fixture::unpack("0.5.0", "deferred-types");
+        let fixture = Fixture::unpack(release, "deferred-types");
         fixture.verify();
         if replays_offline {
             done(&["recover", "--force-new-cluster", &fixture.path("node0")]);
         } else {
             // A deferred command is in the log more than once.
             let times_logged = |command: &str| fixture.logged(command).iter().sum::<u64>();
-            for (_, command, sent) in PIPELINES {
-                assert!(times_logged(command) > sent, "{command}");
+            let transactions = ("transaction", "getex", 10 * 70);
+            for (_, command, sent) in PIPELINES.into_iter().chain([transactions]) {
+                let was_deferred = times_logged(command) > sent;
+                assert_eq!(was_deferred, !uncut.contains(&command), "{command}");
             }
-            assert!(times_logged("getex") > 10 * 70, "the transactions");
         }
         // A later level may add to what the digest covers.
         let mut node = fixture
             .node("node0", "redb")
-            .env("KVD_MAX_FEATURE_LEVEL", "11");
+            .env("KVD_MAX_FEATURE_LEVEL", level);
         node.start();
         let mut client = node.client();
         for (name, ..) in PIPELINES {
@@ -83,10 +95,10 @@ fn check_indexes(node: &Node) {
 }
 
 #[test]
-fn a_refill_that_0_5_0_began_ends_with_every_document() {
+fn a_refill_that_a_release_began_ends_with_every_document() {
     let _shared = shared();
-    for replays_offline in [false, true] {
-        let fixture = Fixture::unpack("0.5.0", "refill");
+    for (release, replays_offline) in [("0.5.0", false), ("0.5.0", true), ("0.6.0", false)] {
+        let fixture = Fixture::unpack(release, "refill");
         fixture.verify();
         assert!(!fixture.logged("meta.index").is_empty());
         if replays_offline {

@@ -5,6 +5,7 @@ mod backup_set;
 mod fixtures;
 mod level_10;
 mod level_11;
+mod level_12;
 mod level_4;
 mod level_9;
 mod shards;
