@@ -2,6 +2,9 @@
 //!
 //! mlua's `vendored` feature takes C flags only from Cargo's environment, and `cargo install --git`
 //! does not read the repository's `.cargo/config.toml`.
+//!
+//! kvd enables that feature all the same. The alternative, mlua-sys's `external`, does not compile in
+//! a program that enables `vendored` itself. The vendored copy is built, but never linked.
 
 use std::env;
 
@@ -22,7 +25,8 @@ fn main() {
     let directory = lua.lib_dir().display();
     println!("cargo::rustc-link-search=native={directory}");
     for library in lua.libs() {
-        // mlua follows this crate on the linker's command line, and GNU ld does not search backwards.
+        // mlua follows this crate on the linker's command line. All of Lua is defined by then, so the
+        // linker takes nothing from mlua's copy.
         println!("cargo::rustc-link-lib=static:+whole-archive={library}");
     }
 }
