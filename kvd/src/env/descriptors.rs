@@ -8,6 +8,15 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 /// Standard streams, runtimes, listeners, locks, snapshot files and a client being rejected.
 const FIXED: usize = 40;
 
+/// The connections that each member keeps to each other one, for its reports and its probes.
+const WATCHDOG_CONNECTIONS: usize = 2;
+
+/// The leader's connections to each member: the watchdog's, and those for entries, heartbeats and
+/// requests.
+const LEADER_CONNECTIONS: usize = WATCHDOG_CONNECTIONS + 3;
+
+const INBOUND_PEERS_MAX: usize = 512;
+
 /// Raises the process's soft limit on open files to its hard limit. Call it before starting a node.
 pub fn raise_descriptor_limit() {
     let limit = getrlimit(Resource::Nofile);
@@ -32,9 +41,21 @@ impl DescriptorBudget {
         }
     }
 
-    /// The most connections that the Raft port accepts. A follower needs three, and the leader six.
-    pub(crate) fn inbound_peers(self) -> usize {
-        (self.limit / 16).clamp(16, 512)
+    /// The most connections that the Raft port accepts, given the number of other members. Their
+    /// watchdogs come on top, so that they take no room from Raft, requests and other shards.
+    pub(crate) fn inbound_peers(self, others: usize) -> usize {
+        ((self.limit / 16).max(16) + WATCHDOG_CONNECTIONS * others).min(INBOUND_PEERS_MAX)
+    }
+
+    /// The reserve for connections from and to peers.
+    fn peers(self) -> usize {
+        let inbound = self.inbound_peers(0);
+        inbound + inbound.min(128)
+    }
+
+    /// How many descriptors a leader of so many other members can need beyond the reserve.
+    pub(crate) fn peer_shortfall(self, others: usize) -> usize {
+        (self.inbound_peers(others) + LEADER_CONNECTIONS * others).saturating_sub(self.peers())
     }
 
     /// The most connections on the HTTP port. They come out of the clients' share.
@@ -51,13 +72,12 @@ impl DescriptorBudget {
     /// The most clients, given the most chunk files that the log keeps open. It is at least
     /// one, so that an operator can connect.
     pub(crate) fn clients(self, log_chunks: usize) -> usize {
-        let outbound_peers = self.inbound_peers().min(128);
         // The fjall plugin sizes its cache of open tables by the same rule.
         let engine = (self.limit / 8).min(512);
         let slack = self.slack();
         // Capped, so that a purge threshold meant as "never" does not lock clients out.
         let log = log_chunks.min(self.limit / 4);
-        let reserved = FIXED + self.inbound_peers() + outbound_peers + engine + slack + log;
+        let reserved = FIXED + self.peers() + engine + slack + log;
         self.limit.saturating_sub(reserved).max(1)
     }
 }

@@ -3,7 +3,11 @@
 use std::net::{Shutdown, TcpStream};
 
 use kvd::resp::Reply;
-use kvd_tests::{Client, Node, alone, cluster, free_bytes, join, leader, request, rounds, shared};
+use kvd_tests::{
+    Client, Node, alone, cluster, free_bytes, join, leader, request, rounds, shared, until,
+};
+
+use crate::dialogue::shown;
 
 #[test]
 fn a_client_may_write_its_whole_pipeline_before_it_reads() {
@@ -88,6 +92,43 @@ fn idle_connections_leave_descriptors_for_the_log_the_engine_and_peers() {
     assert_eq!(node.terminate(), Some(0));
     let log = node.log();
     assert!(log.contains("maxclients reduced") && !log.contains("Too many open files"));
+}
+
+/// The connections that a node has accepted on its Raft port.
+fn accepted_peers(node: &Node) -> usize {
+    let port: u16 = node
+        .raft_addr()
+        .rsplit(':')
+        .next()
+        .unwrap()
+        .parse()
+        .unwrap();
+    let local = format!(":{port:04X}");
+    let sockets = std::fs::read_to_string("/proc/net/tcp").unwrap();
+    let accepted = sockets.lines().filter(|line| {
+        let fields: Vec<&str> = line.split_whitespace().collect();
+        // An established socket has no inode while it is in the listener's queue.
+        fields[1].ends_with(&local) && fields[3] == "01" && fields[9] != "0"
+    });
+    accepted.count()
+}
+
+#[test]
+fn seven_members_with_256_descriptors_are_healthy() {
+    let _alone = alone();
+    let temp = tempfile::tempdir().unwrap();
+    let mut nodes: Vec<Node> = (0..7)
+        .map(|n| Node::new(temp.path(), &format!("node{n}"), "redb").open_files_max(256))
+        .collect();
+    join(&mut nodes);
+    for node in &nodes {
+        // The status takes a while to name a link that is not accepted.
+        until("all links are accepted, and the cluster is healthy", || {
+            let status = node.client().call(&["RAFT.STATUS"]);
+            shown(&status).contains("Healthy") && accepted_peers(node) >= 3 * 6
+        });
+        assert_eq!(node.info_number("maxclients"), 80);
+    }
 }
 
 #[test]

@@ -24,6 +24,7 @@ use super::message::{
     APPEND, Append, Appended, CALL, PRE_VOTE, TRANSFER, Transfer, Transferred, VOTE, put_appended,
     put_transferred, put_vote_response, read_append, read_transfer, read_vote_request,
 };
+use super::room::ConnectionRoom;
 use super::transfer::Snapshot;
 use super::{ConnKind, Context, Throttle, transfer};
 use crate::env::{self, BoxFuture, Listener, Stream};
@@ -229,18 +230,26 @@ impl Service {
 /// closed. Connections are served on the runtime of the context.
 pub async fn serve(
     service: Arc<Service>,
-    mut listener: Box<dyn Listener>,
+    listener: Box<dyn Listener>,
     stop: impl Future<Output = ()>,
 ) {
-    let descriptors = env::DescriptorBudget::current().inbound_peers();
-    let connections_max = service.ctx.limits.connections_max.min(descriptors);
-    let room = Arc::new(Semaphore::new(connections_max));
+    serve_members(service, listener, || 0, stop).await;
+}
+
+/// Like [`serve`], with further room for each of the other members, which `others` counts.
+pub(crate) async fn serve_members(
+    service: Arc<Service>,
+    mut listener: Box<dyn Listener>,
+    others: impl Fn() -> usize,
+    stop: impl Future<Output = ()>,
+) {
+    let mut room = ConnectionRoom::new(service.ctx.limits.connections_max, others);
     // Unfinished handshakes, oldest first. Dropping a sender ends its connection.
     let mut handshakes = VecDeque::<oneshot::Sender<()>>::new();
     let mut stop = std::pin::pin!(stop);
     loop {
         let accepted = async {
-            let permit = room.clone().acquire_owned().await.expect("never closed");
+            let permit = room.reserve().await;
             (permit, listener.accept().await)
         };
         let (permit, accepted) = tokio::select! {
@@ -252,7 +261,7 @@ pub async fn serve(
             Ok((stream, peer)) => {
                 // Keep a slot free, so that idle strangers cannot lock peers out.
                 handshakes.retain(|handshake| !handshake.is_closed());
-                if room.available_permits() == 0 {
+                if room.is_full() {
                     handshakes.pop_front();
                 }
                 let (keep, evicted) = oneshot::channel();
@@ -275,8 +284,7 @@ pub async fn serve(
     }
     drop(listener);
     service.disconnect();
-    let all = u32::try_from(connections_max).unwrap_or(u32::MAX);
-    let _ = timeout(service.ctx.limits.silence, room.acquire_many(all)).await;
+    let _ = timeout(service.ctx.limits.silence, room.emptied()).await;
 }
 
 async fn connection(
