@@ -47,6 +47,19 @@ tests:
         exp_samples:
           - { labels: '{alertname="KvdPeerLagging"}', value: 1 }
 
+  - name: the alert on lag names both the member and its instance
+    interval: 1m
+    input_series:
+      - { series: 'kvd_raft_lag_seconds{job="kvd",instance="a"}', values: 16x4 }
+      - { series: 'kvd_build_info{job="kvd",instance="a",name="node0",engine="redb"}', values: 1x4 }
+      - { series: 'kvd_build_info{job="kvd",instance="b",name="node1",engine="redb"}', values: 1x4 }
+    alert_rule_test:
+      - alertname: KvdPeerLagging
+        eval_time: 4m
+        exp_alerts:
+          - exp_labels: { severity: warning, job: kvd, instance: a, peer: node0 }
+            exp_annotations: { summary: a is 16 s behind }
+
   - name: an archive that is down is behind, then failing, and then has a gap
     interval: 1m
     input_series:

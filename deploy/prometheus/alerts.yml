@@ -35,7 +35,11 @@ groups:
           summary: "The leader cannot reach {{ $labels.peer }}"
 
       - alert: KvdPeerLagging
-        expr: kvd_raft_lag_seconds >= 5
+        # The label `peer` is the member's name. The last line alerts even without kvd_build_info.
+        expr: |
+          (kvd_raft_lag_seconds >= 5) * on (job, instance) group_left (peer)
+            max by (job, instance, peer) (label_replace(kvd_build_info, "peer", "$1", "name", "(.*)"))
+          or on (job, instance) kvd_raft_lag_seconds >= 5
         for: 2m
         labels:
           severity: warning

@@ -1,13 +1,14 @@
 //! Members that run, but make too little progress. The simulation checks how soon writes recover.
 
 use std::path::Path;
+use std::process::Command;
 use std::time::Duration;
 
 use kvd::resp::Reply;
 use kvd_tests::http::{get, listening};
 use kvd_tests::proxy::Trouble;
 use kvd_tests::{
-    Client, Node, alone, assert_equal_replicas, assert_error, join, leader, pause, shared,
+    Client, Node, alone, assert_equal_replicas, assert_error, built, join, leader, pause, shared,
     transfer_leadership, until,
 };
 
@@ -155,6 +156,14 @@ fn a_member_that_is_seconds_behind_says_so_and_attracts_no_clients() {
         .lines()
         .find_map(|line| line.strip_prefix("kvd_raft_lag_seconds "));
     assert!(lag.unwrap().parse::<f64>().unwrap() >= 5.0);
+    until("kvd status has the time, and LAG is a number", || {
+        let mut command = Command::new(built().join("kvd"));
+        command.args(["status", "--addr", &nodes[0].addr()]);
+        let status = String::from_utf8(command.output().unwrap().stdout).unwrap();
+        let row = status.lines().find(|line| line.starts_with("node1 "));
+        let lag = row.and_then(|row| row.split_whitespace().nth(5));
+        lag.is_some_and(|lag| lag.parse::<u64>().is_ok()) && status.contains("Behind: node1 by ")
+    });
     until("cluster clients get two members", || {
         let shards = format!("{:?}", nodes[2].client().call(&["CLUSTER", "SHARDS"]));
         shards.matches("online").count() == 2

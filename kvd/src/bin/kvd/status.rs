@@ -113,6 +113,10 @@ fn render(status: &ClusterStatus, json: bool) -> String {
         let (index, seconds) = (archive.index, archive.lag_ms / 1000);
         table += &format!("\n\nArchive: up to entry {index}, {seconds} s behind");
     }
+    let lags: Vec<String> = status.members.iter().filter_map(time_behind).collect();
+    if !lags.is_empty() {
+        table += &format!("\n\nBehind: {}", lags.join(", "));
+    }
     let notes_of = |member| [throttling(member), slow_recovery(member)];
     let notes: Vec<String> = status.members.iter().flat_map(notes_of).flatten().collect();
     if !notes.is_empty() {
@@ -123,6 +127,12 @@ fn render(status: &ClusterStatus, json: bool) -> String {
     };
     let (own, all) = (output::printable(&shards.own), shard::render(shards));
     format!("{summary}\n{facts} of {own}\n\n{table}\n\n{all}")
+}
+
+/// The time is not in the table, because scripts read its columns.
+fn time_behind(member: &Member) -> Option<String> {
+    let seconds = member.lag_ms? / 1000;
+    (seconds > 0).then(|| output::printable(&format!("{} by {seconds} s", member.name)))
 }
 
 fn throttling(member: &Member) -> Option<String> {
@@ -159,10 +169,7 @@ fn row(member: &Member) -> [String; HEADINGS.len()] {
         Some(member.client_addr.clone()),
         details.engine.clone(),
         details.version.clone(),
-        member.lag.map(|entries| match member.lag_ms {
-            Some(ms @ 1000..) => format!("{entries}/{}s", ms / 1000),
-            _ => entries.to_string(),
-        }),
+        member.lag.map(|entries| entries.to_string()),
         details
             .disk
             .map(|disk| HumanBytes(disk.used_bytes).to_string()),
