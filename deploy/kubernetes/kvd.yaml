@@ -97,6 +97,8 @@ spec:
               value: "[::]:8379"
             - name: KVD_REQUIREPASS_FILE
               value: /etc/kvd/password
+            - name: KVD_LOCAL_STOP_GRANT
+              value: "yes"
             # Where `kvd import` spools, since the root is read-only.
             - name: TMPDIR
               value: /var/tmp
@@ -107,12 +109,19 @@ spec:
             - { name: client, containerPort: 6379 }
             - { name: http, containerPort: 8379 }
             - { name: raft, containerPort: 19000 }
-          # A pod keeps running while the quorum needs it, and pods stop one at a time. The pause
-          # lets the Service stop sending new clients.
+          # A pod keeps running while the quorum needs it. Pods stop one at a time, unless all are
+          # deleted. An image before 0.7.0 refuses --or-all with code 2. The pause lets the Service
+          # stop sending new clients.
           lifecycle:
             preStop:
               exec:
-                command: [sh, -c, "timeout 3600 kvd health --wait-to-stop && sleep 5"]
+                command:
+                  - sh
+                  - -c
+                  - >-
+                    timeout 3600 kvd health --wait-to-stop --or-all ||
+                    ([ $? = 2 ] && timeout 3600 kvd health --wait-to-stop) &&
+                    sleep 5
           # After a crash, an engine may check its files first.
           startupProbe:
             httpGet: { path: /livez, port: http }

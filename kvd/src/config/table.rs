@@ -337,6 +337,8 @@ settings! {
         /// Serve a non-loopback --http-addr without authentication. It reveals names, addresses
         /// and statistics, but no keys or values
         insecure_http: bool = false, Bool, Switch;
+        /// Refuse /v1/stop-grant to other hosts, which could otherwise delay the stops of members
+        local_stop_grant: bool = false, Bool, Switch;
         /// /livez fails once a hung call to the data disk has blocked the node for this long; 0
         /// means never
         disk_hang_timeout: Option<Duration> = Some(Duration::from_secs(60)), OffAt("0", Time(SECOND, 0..=I32_MAX));

@@ -34,7 +34,7 @@ pub(crate) use self::disk_probe::uncached_read_time;
 pub(crate) use self::lane::{Lane, NotingProgress, note_progress};
 pub(crate) use self::memory::MemoryLimits;
 pub use self::net::Tcp;
-pub(crate) use self::net::is_local;
+pub(crate) use self::net::{is_local, is_own_source};
 #[doc(hidden)]
 pub use self::resolver::Resolver;
 pub(crate) use self::tasks::scoped_rng;

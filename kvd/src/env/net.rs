@@ -136,6 +136,23 @@ pub(crate) fn is_local(mut address: SocketAddr) -> bool {
     UdpSocket::bind(address).is_ok()
 }
 
+/// Whether a connection from `peer` began on this machine: the kernel would send from that address
+/// to itself. No packet is sent.
+///
+/// [`is_local`] would admit everyone under `ip_nonlocal_bind`. It would also admit a proxy that
+/// forwards other hosts from a spare loopback address.
+pub(crate) fn is_own_source(peer: SocketAddr) -> bool {
+    let any: SocketAddr = match peer {
+        SocketAddr::V4(_) => (Ipv4Addr::UNSPECIFIED, 0).into(),
+        SocketAddr::V6(_) => (Ipv6Addr::UNSPECIFIED, 0).into(),
+    };
+    let source = UdpSocket::bind(any).and_then(|socket| {
+        socket.connect(peer)?;
+        socket.local_addr()
+    });
+    source.is_ok_and(|source| source.ip() == peer.ip())
+}
+
 struct Bound {
     listener: TcpListener,
     local: String,

@@ -40,6 +40,7 @@ const CONNECTION_AGE_MAX: Duration = Duration::from_secs(60);
 pub(crate) struct Site {
     routes: SetOnce<Routes>,
     authenticates: bool,
+    grants_only_locally: bool,
     quiet_until: Instant,
 }
 
@@ -60,6 +61,7 @@ impl Site {
         let site = Arc::new(Site {
             routes: SetOnce::new(),
             authenticates: config.values.http_authenticates(),
+            grants_only_locally: config.values.local_stop_grant,
             quiet_until: Instant::now() + QUIET_START,
         });
         env::spawn(accept(site.clone(), tls, listeners));
@@ -77,6 +79,11 @@ impl Site {
     }
 
     async fn respond(&self, request: &Parts, client: &str) -> Response {
+        if self.grants_only_locally
+            && let Some(refusal) = routes::refuse_remote_grant(request, client)
+        {
+            return refusal;
+        }
         if timeout_at(self.quiet_until, self.routes.wait())
             .await
             .is_err()

@@ -7,6 +7,7 @@ use hyper::{Method, StatusCode};
 use prometheus_client::encoding::prometheus_text;
 
 use super::metrics;
+use crate::env;
 use crate::node::Node;
 use crate::server::RespServer;
 
@@ -53,7 +54,8 @@ impl Routes {
                     "POST",
                 );
             }
-            return probe(self.node.grant_stop().await);
+            let or_all = request.uri.query() == Some("or-all");
+            return probe(self.node.grant_stop(or_all).await);
         }
         if ![Method::GET, Method::HEAD].contains(&request.method) {
             let refusal = text(StatusCode::METHOD_NOT_ALLOWED, "this port is read-only");
@@ -101,6 +103,17 @@ fn probe(checked: Result<(), impl ToString>) -> Response {
         Ok(()) => text(StatusCode::OK, "ok"),
         Err(reason) => text(StatusCode::SERVICE_UNAVAILABLE, &reason.to_string()),
     }
+}
+
+/// The refusal of a request for a grant that comes from another host.
+pub(super) fn refuse_remote_grant(request: &Parts, client: &str) -> Option<Response> {
+    let asks_for_grant = request.method == Method::POST && request.uri.path() == STOP_GRANT;
+    if !asks_for_grant || client.parse().is_ok_and(env::is_own_source) {
+        return None;
+    }
+    let reason =
+        "--local-stop-grant is set, so only the node's own host may ask for a grant to stop";
+    Some(text(StatusCode::FORBIDDEN, reason))
 }
 
 /// The response to a probe while the node starts. Other requests wait.

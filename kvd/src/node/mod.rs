@@ -499,9 +499,10 @@ impl Node {
         }
     }
 
-    /// Takes the cluster's one grant to stop.
-    pub(crate) async fn grant_stop(&self) -> Result<(), StopRefusal> {
+    /// Takes the cluster's one grant to stop. With `or_all`, voters that all ask so need none.
+    pub(crate) async fn grant_stop(&self, or_all: bool) -> Result<(), StopRefusal> {
         match self.serving() {
+            Ok(services) if or_all => services.reporter.grant_stop_or_all().await,
             Ok(services) => services.reporter.grant_stop().await,
             Err(_) => Ok(()),
         }

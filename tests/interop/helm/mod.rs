@@ -234,6 +234,26 @@ fn an_update_waits_while_a_lower_pod_is_down() {
 }
 
 #[test]
+fn an_uninstall_leaves_no_pod_waiting() {
+    let _shared = shared();
+    let mut namespace = Namespace::new();
+    namespace.create_secret("kvd", &[CLUSTER_SECRET, ("password", "x")]);
+    namespace.deploy(&Release::new(&json!({}))).unwrap();
+    await_three_voters(&namespace);
+    let pods = ["kvd-shard0-0", "kvd-shard0-1", "kvd-shard0-2"];
+    let mut hooks = pods.map(|pod| (pod, namespace.pre_stop(pod)));
+    until("all pods have stopped", || {
+        for (pod, hook) in &mut hooks {
+            if let Some(status) = hook.try_wait().unwrap() {
+                assert!(status.success());
+                namespace.crash(pod);
+            }
+        }
+        namespace.pids().is_empty()
+    });
+}
+
+#[test]
 fn two_upgrades_rotate_the_cluster_secret() {
     let (_shared, mut namespace) = (shared(), Namespace::new());
     let keys = [

@@ -31,6 +31,9 @@ pub(crate) struct HealthFlags {
     /// Wait until the cluster can keep its quorum without this node, and take its one grant to stop
     #[arg(long)]
     wait_to_stop: bool,
+    /// With --wait-to-stop: also return once every voter waits with this flag or has stopped with it
+    #[arg(long, requires = "wait_to_stop")]
+    or_all: bool,
 }
 
 pub(crate) fn run(flags: &HealthFlags) -> Result<(), Failed> {
@@ -58,7 +61,7 @@ pub(crate) fn run(flags: &HealthFlags) -> Result<(), Failed> {
     let unhealthy =
         |reason: &str| Failed::new(exit::NO_QUORUM, printable(&format!("{addr}: {reason}")));
     if flags.wait_to_stop {
-        wait_to_stop(&endpoint).map_err(|error| unhealthy(&error.to_string()))?;
+        wait_to_stop(&endpoint, flags.or_all).map_err(|error| unhealthy(&error.to_string()))?;
         say!("the node can stop");
         return Ok(());
     }
@@ -70,10 +73,10 @@ pub(crate) fn run(flags: &HealthFlags) -> Result<(), Failed> {
     Ok(())
 }
 
-fn wait_to_stop(endpoint: &Endpoint) -> io::Result<()> {
+fn wait_to_stop(endpoint: &Endpoint, or_all: bool) -> io::Result<()> {
     let (mut missed, mut has_reported) = (0, false);
     loop {
-        match ask_to_stop(endpoint) {
+        match ask_to_stop(endpoint, or_all) {
             Ok(None) => return Ok(()),
             Ok(Some(reason)) => {
                 missed = 0;
@@ -90,9 +93,11 @@ fn wait_to_stop(endpoint: &Endpoint) -> io::Result<()> {
 }
 
 /// Why the node must stay; `None` if it has the grant to stop.
-fn ask_to_stop(endpoint: &Endpoint) -> io::Result<Option<String>> {
+fn ask_to_stop(endpoint: &Endpoint, or_all: bool) -> io::Result<Option<String>> {
     let path = "/v1/stop-grant";
-    let response = ask(endpoint, "POST", path)?;
+    // A node of release 0.6.0 ignores the query.
+    let query = if or_all { "?or-all" } else { "" };
+    let response = ask(endpoint, "POST", &format!("{path}{query}"))?;
     if response.split(' ').nth(1) == Some("405") {
         // A node of release 0.5.0 has no grants.
         return probe(endpoint, "/stopz");
@@ -110,6 +115,7 @@ fn refusal_in(response: &str, path: &str) -> io::Result<Option<String>> {
     match (response.split(' ').nth(1), body) {
         (Some("200"), Some(_)) => Ok(None),
         (Some("503"), Some(reason)) => Ok(Some(reason.to_owned())),
+        (Some("403"), Some(reason)) => Err(io::Error::other(reason.to_owned())),
         _ => Err(io::Error::other(format!(
             "this is not a node's HTTP port, or it has no {path}"
         ))),

@@ -1,9 +1,11 @@
 //! Makes this member's report, asks for those of the others, and gathers them for the judge.
 
 use std::collections::BTreeMap;
+use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 
+use kvd_core::lock::Locked as _;
 use kvd_core::resp::Reply;
 use kvd_core::storage::Call;
 use tokio::time::Instant;
@@ -23,12 +25,16 @@ pub(in crate::node) const STOP_GRANT_TIME: Duration = Duration::from_secs(30);
 /// A member that is silent for longer has not merely paused.
 const GONE_AFTER: Duration = Duration::from_secs(10);
 
-/// What the operator says about this node's leading.
+/// What the operator says about this node's leading and stopping.
 #[derive(Default)]
 pub(in crate::node) struct Willingness {
     /// Its `replica-priority` is 0.
     declines: AtomicBool,
     is_stopping: AtomicBool,
+    /// The end of its offer to stop with all other voters.
+    offer_end: Mutex<Option<Instant>>,
+    /// Its stop began during that offer, which then holds however long the stop takes.
+    has_kept_offer: AtomicBool,
 }
 
 impl Willingness {
@@ -37,7 +43,18 @@ impl Willingness {
     }
 
     pub(in crate::node) fn stop(&self) {
+        self.has_kept_offer.store(self.stops_with_all(), Relaxed);
         self.is_stopping.store(true, Relaxed);
+    }
+
+    /// Offers to stop with all other voters, at least until `end`.
+    pub(in crate::node) fn offer_to_stop_with_all(&self, end: Instant) {
+        let mut offer_end = self.offer_end.locked();
+        *offer_end = offer_end.max(Some(end));
+    }
+
+    fn stops_with_all(&self) -> bool {
+        self.has_kept_offer.load(Relaxed) || *self.offer_end.locked() > Some(Instant::now())
     }
 }
 
@@ -62,6 +79,7 @@ impl Core {
         progress.budget_mib = self.budget_mib();
         progress.hang = self.vitals.hang();
         progress.claims_stop |= self.willingness.is_stopping.load(Relaxed);
+        progress.stops_with_all = self.willingness.stops_with_all();
         if has_leader {
             progress.leaderless_ms = 0;
         }

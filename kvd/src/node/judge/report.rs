@@ -75,6 +75,9 @@ pub(in crate::node) struct MemberProgress {
     pub(in crate::node) trial: Option<TrialReport>,
     /// It is stopping, has a grant to stop, or is asking for one.
     pub(in crate::node) claims_stop: bool,
+    /// It waits to stop, or stops, and lets the quorum end if all voters do. From release 0.7.0.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(in crate::node) stops_with_all: bool,
     /// Its memory budget.
     pub(in crate::node) budget_mib: u64,
 }

@@ -17,6 +17,7 @@ use kvd_core::resp::Reply;
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep, timeout_at};
 
+use super::full_stop;
 use super::throttling::throttling;
 use crate::admission::Admission;
 use crate::data_dir::Identity;
@@ -159,6 +160,23 @@ impl Reporter {
         ))
         .await;
         Err(refusal)
+    }
+
+    /// Lets this member stop in its turn, or once every voter waits in this way or has stopped so.
+    pub(in crate::node) async fn grant_stop_or_all(&self) -> Result<(), StopRefusal> {
+        let (do_all_stop, granted) = tokio::join!(full_stop::offer(&self.core), self.grant_stop());
+        let end = Instant::now() + STOP_GRANT_TIME;
+        if let Err(refusal) = granted {
+            if !do_all_stop {
+                return Err(refusal);
+            }
+            // A member that restarts meanwhile must not count on this one.
+            let _one_at_a_time = self.granting.lock().await;
+            self.core.board.claim_stop(Some(end));
+            tracing::info!("this node may stop, because all voters are stopping");
+        }
+        self.core.willingness.offer_to_stop_with_all(end);
+        Ok(())
     }
 
     /// Asks the `members` for their reports. The evidence has only those that have answered now.
