@@ -1,5 +1,6 @@
 //! Passes each request of a peer to the part that answers it.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -24,20 +25,31 @@ use crate::raft::{NodeId, transport};
 #[derive(Clone, new)]
 pub(super) struct PeerPort {
     lifecycle: Arc<Lifecycle>,
-    /// Held while a peer's Pub/Sub messages are delivered.
+    /// The latest connection that has brought Pub/Sub messages, by the peer's cluster and id. Held
+    /// while messages are delivered.
     #[new(default)]
-    publishing: Arc<Mutex<()>>,
+    publishing: Arc<Mutex<BTreeMap<(u128, NodeId), u64>>>,
 }
 
 impl transport::RequestHandler for PeerPort {
     fn handle(&self, from: PeerIdentity, request: Bytes) -> BoxFuture<'static, Bytes> {
+        let answer = self.handle_on(0, from, request);
+        Box::pin(async { answer.await.unwrap_or_else(|| Response::Refused.encode()) })
+    }
+
+    fn handle_on(
+        &self,
+        connection: u64,
+        from: PeerIdentity,
+        request: Bytes,
+    ) -> BoxFuture<'static, Option<Bytes>> {
         let port = self.clone();
         Box::pin(async move {
             let stranger = from.cluster != port.lifecycle.identity().cluster;
             let response = match Request::decode(request) {
                 Ok(Request::Shard(call)) => port.answer_shard(from.cluster, &call).await,
-                Ok(Request::Publish { messages }) if stranger && port.is_shard(from.cluster) => {
-                    port.publish(messages).await
+                Ok(Request::Publish { messages }) if !stranger || port.is_shard(from.cluster) => {
+                    port.publish(&from, connection, messages).await?
                 }
                 // A lifecycle change must finish even if the peer disconnects.
                 Ok(request @ (Request::Adopt { .. } | Request::Removed)) => {
@@ -52,7 +64,7 @@ impl transport::RequestHandler for PeerPort {
                     Response::Refused
                 }
             };
-            response.encode()
+            Some(response.encode())
         })
     }
 }
@@ -85,7 +97,6 @@ impl PeerPort {
             }
             _ if stranger => Response::Refused,
             Request::Removed => self.lifecycle.removed().await,
-            Request::Publish { messages } => self.publish(messages).await,
             other => match self.lifecycle.services() {
                 Some(services) => self.answer_member(&services, asker, other).await,
                 None => Response::Refused,
@@ -95,10 +106,23 @@ impl PeerPort {
 
     /// Delivers a peer's messages to local subscribers, off the Raft thread since there may be
     /// many.
-    async fn publish(&self, messages: Vec<Message>) -> Response {
+    ///
+    /// The network may still deliver a request whose connection the peer has abandoned. If later
+    /// messages have passed it, it is dropped and the result is `None`.
+    async fn publish(
+        &self,
+        from: &PeerIdentity,
+        connection: u64,
+        messages: Vec<Message>,
+    ) -> Option<Response> {
         let audience = self.lifecycle.resources.audience.clone();
         // Deliver requests in order, even if the previous request's connection has closed.
-        let guard = self.publishing.clone().lock_owned().await;
+        let mut guard = self.publishing.clone().lock_owned().await;
+        let latest = guard.entry((from.cluster, from.node)).or_default();
+        if connection < *latest {
+            return None;
+        }
+        *latest = connection;
         let (done, wait) = oneshot::channel();
         crate::env::spawn_on(&self.lifecycle.setup.io_runtime, async move {
             let _guard = guard;
@@ -109,8 +133,8 @@ impl PeerPort {
             let _ = done.send(());
         });
         match wait.await {
-            Ok(()) => Response::Published,
-            Err(_) => Response::Unknown,
+            Ok(()) => Some(Response::Published),
+            Err(_) => Some(Response::Unknown),
         }
     }
 

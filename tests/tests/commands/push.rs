@@ -3,7 +3,11 @@
 use std::collections::BTreeMap;
 
 use kvd::resp::Reply;
-use kvd_tests::{Client, Node, alone, cluster, shared};
+use kvd_tests::proxy::Trouble;
+use kvd_tests::{Client, Node, alone, cluster, shared, until};
+
+use crate::cluster::hazards::proxied::Wired;
+use crate::dialogue::{Dialogue as _, shown};
 
 fn text(reply: &Reply) -> String {
     match reply {
@@ -48,6 +52,49 @@ fn published_messages_reach_every_node_in_order() {
             });
         }
     });
+}
+
+/// The numbers in the messages that have reached the subscriber's node.
+fn arrived_numbers(subscriber: &mut Client) -> Vec<usize> {
+    subscriber.say("PING");
+    std::iter::from_fn(|| {
+        let reply = shown(&subscriber.receive().unwrap());
+        let payload = reply.strip_prefix("[message c ")?.trim_end_matches(']');
+        Some(payload.parse::<usize>().unwrap())
+    })
+    .collect()
+}
+
+#[test]
+fn a_message_on_an_abandoned_connection_does_not_follow_later_ones() {
+    const HELD_BYTES: usize = 5000;
+    let _shared = shared();
+    let temp = tempfile::tempdir().unwrap();
+    let wired = Wired::start(temp.path(), 3, 3, &[]);
+    let mut publisher = wired.nodes[1].client();
+    let mut subscriber = wired.nodes[2].client();
+    subscriber.asks("SUBSCRIBE c", "[subscribe c 1]");
+    let mut sent = 0;
+    let mut received = Vec::new();
+    let mut publish_until_heard = |mut width: usize| {
+        let first = sent + 1;
+        until("a new message arrives", || {
+            sent += 1;
+            publisher.asks(&format!("PUBLISH c {sent:0width$}"), "0");
+            width = 0;
+            received.extend(arrived_numbers(&mut subscriber));
+            received.last() >= Some(&first)
+        });
+    };
+    publish_until_heard(0);
+    // The long message stops its connection, and the later ones take a new one.
+    wired.trouble(1, 2, Trouble::LosesFrom(HELD_BYTES));
+    publish_until_heard(HELD_BYTES);
+    wired.wires.heal();
+    for _ in 0..10 {
+        publish_until_heard(0);
+    }
+    assert!(received.is_sorted(), "{received:?}");
 }
 
 #[test]

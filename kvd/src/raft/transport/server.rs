@@ -2,6 +2,7 @@
 
 use std::collections::VecDeque;
 use std::future::Future;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, RwLock};
 
 use bytes::Bytes;
@@ -182,6 +183,18 @@ pub trait RequestHandler: Send + Sync {
     /// Handles one request. A connection's requests run concurrently, and are cancelled when it
     /// closes. Must not block the thread.
     fn handle(&self, from: PeerIdentity, request: Bytes) -> BoxFuture<'static, Bytes>;
+
+    /// As [`Self::handle`], with the number of the request's connection. A later connection has a
+    /// higher number. `None` closes the connection.
+    #[doc(hidden)]
+    fn handle_on(
+        &self,
+        _connection: u64,
+        from: PeerIdentity,
+        request: Bytes,
+    ) -> BoxFuture<'static, Option<Bytes>> {
+        self.handle(from, request).map(Some).boxed()
+    }
 }
 
 /// The handlers for peer connections.
@@ -193,6 +206,7 @@ pub struct Service {
     snapshots: Arc<Semaphore>,
     /// Changing this closes all connections.
     generation: watch::Sender<u64>,
+    next_connection: AtomicU64,
     complaints: Throttle,
 }
 
@@ -211,6 +225,7 @@ impl Service {
             requests,
             sink,
             generation: watch::Sender::new(0),
+            next_connection: AtomicU64::new(0),
             complaints: Throttle::new(COMPLAINTS_PER_SECOND),
         })
     }
@@ -296,6 +311,8 @@ async fn connection(
     evicted: oneshot::Receiver<()>,
 ) {
     let (peer, permit) = (&*peer, Arc::new(permit));
+    // Before the handshake, so that the peer cannot have replaced the connection after using it.
+    let number = service.next_connection.fetch_add(1, Relaxed);
     let serve = async {
         let limits = &service.ctx.limits;
         let accepted = tokio::select! {
@@ -315,7 +332,7 @@ async fn connection(
                     let _permit = permit;
                     match conn.hello.kind {
                         ConnKind::Append => serve_appends(&own, conn).await,
-                        _ => serve_requests(&own, conn).await,
+                        _ => serve_requests(&own, conn, number).await,
                     }
                 };
                 secret
@@ -478,10 +495,11 @@ impl AppendStream {
     }
 }
 
-/// The body of the response on a control or request connection, or the text of its failure.
-type Answer = Result<Bytes, String>;
+/// The body of the response on a control or request connection, or the text of its failure. `None`
+/// closes the connection.
+type Answer = Result<Option<Bytes>, String>;
 
-async fn serve_requests(service: &Service, conn: Conn) -> Result<(), WireError> {
+async fn serve_requests(service: &Service, conn: Conn, number: u64) -> Result<(), WireError> {
     let limits = &service.ctx.limits;
     let (hello, mut reader) = (conn.hello, conn.reader);
     let control = hello.kind == ConnKind::Control;
@@ -522,7 +540,7 @@ async fn serve_requests(service: &Service, conn: Conn) -> Result<(), WireError> 
                 let answer = match control {
                     true => control_answer(service, frame, from.node)?,
                     false if kind == CALL && frame.flags == 0 => {
-                        let answer = service.requests.handle(from.clone(), frame.body);
+                        let answer = service.requests.handle_on(number, from.clone(), frame.body);
                         answer.map(Ok).boxed()
                     }
                     false => return Err(WireError::Unexpected(kind)),
@@ -537,7 +555,8 @@ async fn serve_requests(service: &Service, conn: Conn) -> Result<(), WireError> 
 
 fn put_answer(out: &mut Answers<'_>, kind: u8, id: u32, answer: Answer) -> Result<(), WireError> {
     let put = match &answer {
-        Ok(body) => out.put(kind, id, |out| out.put(body)),
+        Ok(Some(body)) => out.put(kind, id, |out| out.put(body)),
+        Ok(None) => return Err(WireError::Ended("a later connection has replaced it")),
         Err(text) => return out.fail(kind, id, text),
     };
     match put {
@@ -567,7 +586,7 @@ fn control_answer(
             let response = asked?.await.map_err(|error| error.0)?;
             let mut body = Vec::new();
             encode(&mut body, &response);
-            Ok(body.into())
+            Ok(Some(body.into()))
         })
     }
     Ok(match frame.kind {
