@@ -95,10 +95,14 @@ const WAITING_QUERY: &str = "FT.SEARCH i * LIMIT 0 20 TIMEOUT 1500";
 
 /// Starts an oversized query on twenty [`large_hashes`], which lasts for minutes.
 fn endless_query(node: &Node) -> Client {
+    endless_query_between(node, "", "")
+}
+
+fn endless_query_between(node: &Node, before: &str, after: &str) -> Client {
     let mut client = node.client();
     let steps = " APPLY strlen(upper(lower(upper(lower(upper(@body)))))) AS a".repeat(200);
     client.say(&format!(
-        "FT.AGGREGATE i * TIMEOUT 0 LOAD 2 @n @body SORTBY 1 @n MAX 20{steps}"
+        "{before}FT.AGGREGATE i * TIMEOUT 0 LOAD 2 @n @body SORTBY 1 @n MAX 20{steps}{after}"
     ));
     until("the query is oversized", || {
         node.info_number("oversized_reads") == 1
@@ -122,6 +126,27 @@ fn an_oversized_query_holds_up_only_its_like_and_ends_with_a_reset() {
     reset(endless);
     assert_eq!(other.run("FT.SEARCH i * LIMIT 0 20").bytes() / MB, 20);
     assert_eq!(node.info("cmdstat_ft.aggregate"), None);
+}
+
+#[test]
+fn a_reset_ends_a_query_in_a_transaction_and_the_other_commands_take_effect() {
+    let _shared = shared();
+    let temp = tempfile::tempdir().unwrap();
+    let node = small_node(temp.path());
+    large_hashes(&node, 20);
+    reset(endless_query_between(
+        &node,
+        "CLIENT REPLY OFF; WATCH w; MULTI; ",
+        "; SELECT 1; EXEC; SET k 1",
+    ));
+    until("the query has ended", || {
+        node.info_number("oversized_reads") == 0
+    });
+    let mut client = node.client();
+    client.asks("SELECT 1", "OK");
+    until("the write is applied", || {
+        client.run("EXISTS k") == Reply::Int(1)
+    });
 }
 
 #[test]

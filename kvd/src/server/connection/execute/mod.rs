@@ -277,8 +277,13 @@ async fn run(
                 .map(Ok);
         }
         (Segment::Single, step) => {
-            let read = Box::pin(reads::read_transaction(&shared.reader, session, step));
-            output.socket().watching(read).await
+            Box::pin(reads::read_transaction(
+                &shared.reader,
+                session,
+                output.socket(),
+                step,
+            ))
+            .await?
         }
     };
     session.tracker.settle_scripts(scripts);

@@ -1,5 +1,6 @@
 //! Executes reads outside the log: inline if they are cheap, otherwise through the `Reader`.
 
+use kvd_core::resp::Reply;
 use tokio::time::Instant;
 
 use super::answers::Executed;
@@ -7,7 +8,7 @@ use super::inline_reads;
 use crate::admission::limits::OWN_REPLY_BYTES;
 use crate::server::connection::batch::{Batch, BatchStep, commands};
 use crate::server::connection::output::ReplyWriter;
-use crate::server::connection::socket::Disconnected;
+use crate::server::connection::socket::{Disconnected, Socket};
 use crate::server::proposed::BatchError;
 use crate::server::reads::Reader;
 use crate::server::replies::HeldReply;
@@ -65,13 +66,38 @@ pub(super) async fn answer_some(
     Ok(Ok(()))
 }
 
-/// Executes the reads of a transaction without writes on one view.
+/// Executes the reads of a transaction without writes on one view. A broken stream ends its queries.
 pub(super) async fn read_transaction(
     reader: &Reader,
     session: &mut Session,
+    socket: &mut Socket,
     step: &BatchStep,
-) -> Result<Executed, BatchError> {
+) -> Result<Result<Executed, BatchError>, Disconnected> {
     let requests: Vec<Request> = step.commands().cloned().collect();
+    if !requests.iter().any(|request| request.spec.is_query()) {
+        let read = Box::pin(read_watched(reader, session, step, requests));
+        return Ok(socket.watching(read).await);
+    }
+    session.entry.cancellation.watch();
+    let read = Box::pin(read_watched(reader, session, step, requests));
+    if let Some(executed) = socket.while_connected(read).await? {
+        return Ok(executed);
+    }
+    // Its local commands, such as SELECT and PUBLISH, still take effect unless WATCH aborts it.
+    let checked = Box::pin(read_watched(reader, session, step, Vec::new())).await;
+    Ok(checked.map(|executed| Executed {
+        replies: vec![Reply::Null; step.commands().count()],
+        ..executed
+    }))
+}
+
+/// Executes `requests`, unless a key that `step` watches has changed.
+async fn read_watched(
+    reader: &Reader,
+    session: &mut Session,
+    step: &BatchStep,
+    requests: Vec<Request>,
+) -> Result<Executed, BatchError> {
     let watched = step.watched().cloned().unwrap_or_default();
     let claim = reader.claim(session, &requests);
     let mut replies = Vec::new();
