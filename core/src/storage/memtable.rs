@@ -167,6 +167,12 @@ impl Memtable {
         self.points.iter()
     }
 
+    /// The point entries and the counted ranges, for a caller that consumes the memtable.
+    pub(super) fn into_parts(self) -> (Points, Vec<KeyCount>) {
+        assert!(self.ranges.is_empty(), "range tombstones would be lost");
+        (self.points, self.counts)
+    }
+
     /// The half-open range tombstones in ascending order.
     pub fn ranges(&self) -> impl DoubleEndedIterator<Item = (&[u8], &[u8])> {
         self.ranges.iter().map(|(from, to)| (&**from, &**to))

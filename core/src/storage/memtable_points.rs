@@ -205,6 +205,16 @@ impl Points {
         })
     }
 
+    /// As [`Self::iter`], for a caller that frees the values. [`Self::bytes`] still counts them.
+    pub(super) fn iter_mut(&mut self) -> impl Iterator<Item = (&[u8], Option<&mut Bytes>)> {
+        let keys = &self.keys;
+        let mut start = 0;
+        self.slots.iter_mut().filter_map(move |slot| {
+            let key = &keys[std::mem::replace(&mut start, slot.key_end)..slot.key_end];
+            Some((key, slot.value.as_mut()?.as_mut()))
+        })
+    }
+
     /// Adds sorted runs to `out` that hold at least the keys of the entries in `range`.
     pub(super) fn add_runs(&self, range: Range<'_>, out: &mut Vec<Arc<Run>>) {
         let mut first_bytes = first_byte(range.from)..=range.to.map_or(255, first_byte);

@@ -71,6 +71,30 @@ fn a_pipeline_that_rewrites_large_values_fits_the_container_also_in_replay() {
 }
 
 #[test]
+fn a_transaction_holds_its_copies_in_memory_only_once() {
+    const COPIES: usize = 32;
+    const VALUE_BITS: usize = 8 * (4 << 20);
+    let _alone = alone();
+    let temp = tempfile::tempdir().unwrap();
+    let node = small_node(temp.path());
+    let mut client = node.client();
+    client.asks(&format!("SETBIT b {} 1; MULTI", VALUE_BITS - 1), "0; OK");
+    client.asks(
+        &repeated(COPIES, |n| format!("COPY b c{n}")),
+        &repeated(COPIES, |_| "QUEUED".into()),
+    );
+    assert_eq!(
+        client.run("EXEC"),
+        Reply::Array(vec![Reply::Int(1); COPIES])
+    );
+    client.asks("BITPOS c0 1", &(VALUE_BITS - 1).to_string());
+    until("the copies are durable", || {
+        node.info_number("backend_durable_behind") == 0
+    });
+    assert_fits(&node, "COPY");
+}
+
+#[test]
 fn no_write_fails_because_of_what_its_neighbours_store() {
     const CLIENTS: usize = 50;
     const WRITES: usize = 20;

@@ -2,8 +2,11 @@
 
 use std::sync::{Arc, MutexGuard};
 
+use bytes::Bytes;
+
 use super::writer::{FLUSH_OVERHEAD, Writer};
 use super::{State, Store};
+use crate::storage::memtable_points::Points;
 use crate::storage::runs::head_of;
 use crate::storage::snapshot::Snapshot;
 use crate::storage::table::Change;
@@ -28,31 +31,35 @@ impl Store {
     /// The engine's own failure; nothing was applied then.
     pub fn apply(&self, layer: Memtable, mark: Mark) -> Result<usize> {
         let applied = layer.len();
-        let layer = self.without_ranges(layer)?;
+        let (mut points, counts) = self.without_ranges(layer)?.into_parts();
+        let point_bytes = points.bytes();
+        let writes_counts = counts
+            .iter()
+            .any(|count| points.get(&count.number).is_some());
         let before = self.current();
-        let (mut changes, added) = self.changes_of(&layer, &before)?;
-        let numbers = self.counts_after(layer.counts(), &added)?;
-        for (key, number) in &numbers {
+        let (mut changes, added) = self.changes_of(&mut points, &counts, &before)?;
+        let mut numbers = self.counts_after(&counts, &added)?;
+        for (key, number) in &mut numbers {
             let change = Change {
                 hash: before.table.hash(key),
                 key,
                 value: Some(number),
                 is_new: false,
             };
-            if layer.get(key).is_some() {
+            if writes_counts {
                 changes.retain(|other| other.key != *key);
             }
             changes.push(change);
         }
         drop(before);
-        let bytes = layer.bytes() + changes.len() * FLUSH_OVERHEAD;
+        let bytes = point_bytes + changes.len() * FLUSH_OVERHEAD;
         let mut writer = self.shared.writer();
         writer.make_room(bytes, changes.len());
         let is_short = changes.len() <= EXCLUSIVE_CHANGES_MAX && bytes <= EXCLUSIVE_BYTES_MAX;
         let exclusive = is_short
             .then(|| self.exclude_readers(&mut writer))
             .flatten();
-        writer.write(&changes, mark);
+        writer.write(&mut changes, mark);
         writer.count_changes(applied);
         let state = exclusive.unwrap_or_else(|| self.shared.lock());
         self.shared.publish_in(state, &writer);
@@ -82,15 +89,16 @@ impl Store {
     /// The memtable's changes, and how many keys they add to each of its counts.
     fn changes_of<'m>(
         &self,
-        layer: &'m Memtable,
+        points: &'m mut Points,
+        counts: &[KeyCount],
         before: &Snapshot,
     ) -> Result<(Vec<Change<'m>>, Vec<i64>)> {
-        let (table, counts) = (&before.table, layer.counts());
+        let table = &before.table;
         let mut added = vec![0; counts.len()];
-        let mut changes = Vec::with_capacity(layer.len() + counts.len());
+        let mut changes = Vec::with_capacity(points.len() + counts.len());
         // The counted keys that only the engine knows, each with its count and its change.
         let mut unknown = Vec::new();
-        for (key, value) in layer.unsorted_points() {
+        for (key, value) in points.iter_mut() {
             let hash = table.hash(key);
             let known = table.peek(hash, key, before.sequence(), |old| old.value().is_some());
             let is_new = known.is_none() && before.excludes(hash);
@@ -103,7 +111,7 @@ impl Store {
             changes.push(Change {
                 hash,
                 key,
-                value: value.map(|value| &value[..]),
+                value,
                 is_new,
             });
         }
@@ -122,11 +130,14 @@ impl Store {
         &self,
         counts: &'c [KeyCount],
         added: &[i64],
-    ) -> Result<Vec<(&'c [u8], [u8; 8])>> {
+    ) -> Result<Vec<(&'c [u8], Bytes)>> {
         let changed = counts.iter().zip(added).filter(|(_, added)| **added != 0);
         let after = |(count, added): (&'c KeyCount, &i64)| {
             let number = self.latest().count(count)? + added;
-            Ok((&count.number[..], number.to_le_bytes()))
+            Ok((
+                &count.number[..],
+                Bytes::copy_from_slice(&number.to_le_bytes()),
+            ))
         };
         changed.map(after).collect()
     }

@@ -260,7 +260,7 @@ impl Writer {
     }
 
     /// Writes a batch with distinct keys, and takes a snapshot after it.
-    pub(super) fn write(&mut self, changes: &[Change<'_>], mark: Mark) {
+    pub(super) fn write(&mut self, changes: &mut [Change<'_>], mark: Mark) {
         let (table, sequence) = (&self.current.table, self.current.sequence() + 1);
         let written = table.write(&mut self.retention, changes, self.sealed_sequence);
         let open = &mut self.open;

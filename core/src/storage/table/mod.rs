@@ -16,6 +16,7 @@ use std::sync::atomic::Ordering::{Relaxed, SeqCst};
 use std::sync::atomic::{AtomicBool, AtomicIsize, AtomicU64, AtomicUsize};
 use std::sync::{Mutex, MutexGuard};
 
+use bytes::Bytes;
 use hashbrown::HashTable;
 use hashbrown::hash_table::Entry;
 
@@ -30,6 +31,10 @@ pub(super) use self::version::Version;
 
 /// With many shards, resizing one causes only a short pause.
 const SHARDS: usize = 256;
+
+/// Beyond this size, a batch frees each value once the table has its copy. A smaller batch frees them
+/// afterwards, because readers may be waiting for it.
+const DUPLICATED_BYTES_MAX: usize = 4 << 20;
 
 /// A larger entry stays only while it is dirty, and is then left to the system's page cache. A vector
 /// of 3,072 floats fits: a query reads thousands, which takes several times longer from the engine.
@@ -87,7 +92,8 @@ struct Shard {
 pub(super) struct Change<'a> {
     pub(super) hash: u64,
     pub(super) key: &'a [u8],
-    pub(super) value: Option<&'a [u8]>,
+    /// The table empties it if the batch is large.
+    pub(super) value: Option<&'a mut Bytes>,
     /// Neither the table nor the engine has the key.
     pub(super) is_new: bool,
 }
@@ -214,13 +220,15 @@ impl Table {
     pub(super) fn write<'a>(
         &self,
         retention: &mut Retention,
-        changes: &[Change<'a>],
+        changes: &mut [Change<'a>],
         sealed: u64,
     ) -> Written<'a> {
         let (mut written, mut unclean) = (Written::default(), 0);
         let sequence = retention.next_sequence();
         for change in changes {
-            let (hash, key, value) = (change.hash as u32, change.key, change.value);
+            let hash = change.hash as u32;
+            let key = change.key;
+            let value = change.value.as_ref().map(|value| &value[..]);
             let shard = &mut *self.shard(hash);
             let old = self.resizing(&mut shard.newest, |newest| {
                 let entry = entry(newest, hash, key);
@@ -268,6 +276,11 @@ impl Table {
             });
             if let Some(old) = old {
                 retention.offer(self, shard, old);
+            }
+            if written.added_bytes > DUPLICATED_BYTES_MAX
+                && let Some(value) = change.value.as_deref_mut()
+            {
+                *value = Bytes::new();
             }
         }
         self.add_clean(-unclean);
