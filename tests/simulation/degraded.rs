@@ -2,7 +2,8 @@
 //!
 //! Within 15 s, writes must reach half the rate that they have with that member dead, and the status
 //! must name the member. If all members are equally degraded, leadership must not circle. If the
-//! followers apply slowly, their lag must stay bounded.
+//! followers apply slowly, their lag must stay bounded. A leader that loses a tenth of its packets
+//! must be named and replaced.
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -36,6 +37,12 @@ const SHARED_KINDS: u64 = 4;
 
 /// The kinds that one seed gives to a leader. Any odd and even seed together cover all.
 const KINDS_PER_SEED: u64 = KINDS / 2;
+
+/// Most round trips stay quick under it.
+const LIGHT_LOSS: LinkFault = LinkFault::Loss(10);
+
+/// Losses are counted, so finding them takes a time that depends on chance.
+const LOSS_RECOVERY_TIME: Duration = Duration::from_secs(30);
 
 #[derive(Debug, Clone, Copy)]
 enum Degradation {
@@ -167,10 +174,16 @@ pub(crate) async fn run(seed: u64) -> Result<String, String> {
     let shared = Degradation::random(random.next() % SHARED_KINDS, &random);
     violations.extend(experiment.degrade_all(shared).await.err());
     violations.extend(experiment.slow_down_followers().await.err());
+    let loss = if random.next().is_multiple_of(2) {
+        Degradation::Outbound(LIGHT_LOSS)
+    } else {
+        Degradation::Inbound(LIGHT_LOSS)
+    };
+    violations.extend(experiment.replace_lossy_leader(loss).await.err());
     if !violations.is_empty() {
         return Err(violations.join("\n"));
     }
-    Ok(format!("seed={seed} faults={}", cases.len() + 2))
+    Ok(format!("seed={seed} faults={}", cases.len() + 3))
 }
 
 impl Experiment {
@@ -202,6 +215,13 @@ impl Experiment {
             while !is_named && began.elapsed() < RECOVERY_TIME {
                 sleep(Duration::from_secs(1)).await;
                 summary = self.status(others[0]).await?.summary;
+                let has_bad_links = matches!(
+                    degradation,
+                    Degradation::Outbound(_) | Degradation::Inbound(_)
+                );
+                if summary.contains("loses packets") && !has_bad_links {
+                    return Err(summary);
+                }
                 is_named = summary.starts_with("Degraded") && summary.contains(&name(victim));
             }
             tokio::time::sleep_until(began + RECOVERY_TIME).await;
@@ -217,6 +237,31 @@ impl Experiment {
             Ok(())
         };
         self.during(degradation, &[victim], checks).await
+    }
+
+    async fn replace_lossy_leader(&mut self, loss: Degradation) -> Result<(), String> {
+        let victim = self.recover().await?;
+        let others = self.others(victim);
+        let _writers = Writers::through(&others, &self.world.wires);
+        let checks = async {
+            let began = Instant::now();
+            let mut summary = String::new();
+            while began.elapsed() < LOSS_RECOVERY_TIME {
+                sleep(Duration::from_secs(1)).await;
+                summary = self.status(others[0]).await?.summary;
+                if summary.contains(&format!("{} loses packets", name(victim)))
+                    && self.world.leader().is_some_and(|leader| leader != victim)
+                {
+                    say!("replaced after {:?}: '{summary}'", began.elapsed());
+                    return Ok(());
+                }
+            }
+            Err(format!(
+                "{loss:?} on the leader {}: '{summary}'",
+                name(victim)
+            ))
+        };
+        self.during(loss, &[victim], checks).await
     }
 
     async fn degrade_all(&mut self, degradation: Degradation) -> Result<(), String> {

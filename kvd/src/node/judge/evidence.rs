@@ -96,6 +96,17 @@ impl Evidence {
         self.link(from, to) == Some(LinkReport::Fails)
     }
 
+    /// The loss on the link between two members, if either measures it.
+    pub(super) fn loss_permille(&self, a: NodeId, b: NodeId) -> Option<u16> {
+        [self.link(a, b), self.link(b, a)]
+            .into_iter()
+            .filter_map(|link| match link? {
+                LinkReport::Works { loss_permille, .. } => loss_permille,
+                LinkReport::Fails => None,
+            })
+            .max()
+    }
+
     /// `None` unless enough of its links are measured.
     pub(super) fn reach(&self, id: NodeId) -> Option<Reach> {
         let mut round_trips = Vec::new();
@@ -108,6 +119,7 @@ impl Evidence {
                     LinkReport::Works {
                         round_trip,
                         best_ms,
+                        ..
                     } => Some((round_trip, u64::from(best_ms))),
                     LinkReport::Fails => None,
                 });

@@ -19,6 +19,13 @@ const SLOW_MIN_MS: u64 = 25;
 /// The least delay that load alone does not plausibly cause on one member.
 const GRAVE_MIN_MS: u64 = 100;
 
+/// A smaller share of lost round trips is never a fault.
+const LOSS_MIN_PERMILLE: u16 = 40;
+
+/// One link is lossier than another if it loses this many times as much. Few losses are counted, so
+/// chance alone gives smaller factors.
+const LOSSIER_FACTOR: u16 = 8;
+
 /// During a large checkpoint, the least delays are this many times as long.
 const CHECKPOINT_FACTOR: u64 = 16;
 
@@ -49,6 +56,10 @@ pub(in crate::node) enum Fault {
         stage: Stage,
         ms: u64,
     },
+    /// It reaches no majority without links on which this share of round trips is lost.
+    Lossy {
+        permille: u16,
+    },
     /// Commits stalled while it led.
     Suspected,
 }
@@ -66,7 +77,10 @@ pub(in crate::node) enum Stage {
 impl Fault {
     /// Whether the member can serve clients and complete a quorum nevertheless.
     pub(super) fn still_serves(&self) -> bool {
-        matches!(self, Fault::Slow { .. } | Fault::Suspected)
+        matches!(
+            self,
+            Fault::Slow { .. } | Fault::Lossy { .. } | Fault::Suspected
+        )
     }
 
     /// A clause for the status.
@@ -89,6 +103,10 @@ impl Fault {
                 Stage::Apply => format!("{name} applies slowly: an entry takes {ms} ms"),
                 Stage::Commit => format!("{name} leads, but a commit takes {ms} ms"),
             },
+            Fault::Lossy { permille } => format!(
+                "{name} loses packets: at least {}% of its round trips need a retransmission",
+                permille / 10
+            ),
             Fault::Suspected => {
                 format!("{name} has handed leadership over, because its commits stalled")
             }
@@ -159,7 +177,8 @@ fn suspicion(evidence: &Evidence, id: NodeId) -> Option<Fault> {
     (trial.is_unexplained && trial.age_ms < SUSPICION_MS).then_some(Fault::Suspected)
 }
 
-/// A stall, or else the first stage at which the member is much slower than the others.
+/// A stall, or else the first stage at which the member is much slower than the others, or else a
+/// loss of packets that is too rare to show in the usual delays.
 pub(super) fn slowness(evidence: &Evidence, id: NodeId) -> Option<Fault> {
     let progress = evidence.progress(id);
     let ms = progress.map_or(0, |progress| progress.uncommitted_ms);
@@ -201,7 +220,30 @@ pub(super) fn slowness(evidence: &Evidence, id: NodeId) -> Option<Fault> {
             return Some(Fault::Slow { stage, ms });
         }
     }
-    None
+    packet_loss(evidence, id)
+}
+
+fn packet_loss(evidence: &Evidence, id: NodeId) -> Option<Fault> {
+    let mut losses: Vec<_> = evidence
+        .voters()
+        .filter(|(peer, _)| *peer != id)
+        .map(|(peer, _)| evidence.loss_permille(id, peer).unwrap_or(0))
+        .collect();
+    losses.sort_unstable();
+    let permille = *losses.get(evidence.peers_needed().checked_sub(1)?)?;
+    let is_lossy = permille >= LOSS_MIN_PERMILLE
+        && evidence.is_majority(|other| loses_less(evidence, other, permille));
+    is_lossy.then_some(Fault::Lossy { permille })
+}
+
+/// Whether a member reaches a majority over links that are known to lose much less than `permille`.
+pub(super) fn loses_less(evidence: &Evidence, id: NodeId, permille: u16) -> bool {
+    evidence.is_majority(|peer| {
+        peer == id
+            || evidence
+                .loss_permille(id, peer)
+                .is_some_and(|loss| loss <= permille / LOSSIER_FACTOR)
+    })
 }
 
 /// Whether one quicker member proves the fault. All members sync the same entries, but at the other

@@ -8,7 +8,9 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use super::evidence::Evidence;
-use super::faults::{Fault, Stage, is_conclusive, is_isolated, is_slower, outpaces, slowness};
+use super::faults::{
+    Fault, Stage, is_conclusive, is_isolated, is_slower, loses_less, outpaces, slowness,
+};
 use crate::raft::NodeId;
 
 /// A member with less lag is current. It is the bound at which pacing aims.
@@ -16,6 +18,9 @@ pub(in crate::node) const CURRENT_LAG_MAX_MS: u64 = 2000;
 
 /// Lags that differ by less are noise.
 const LAG_STEP_MS: u64 = 250;
+
+/// About what lost packets add to the average commit. A successor must not be slower by more.
+const LOSS_COST_MS: u64 = 25;
 
 /// The wait after a trial that has not helped. It grows fourfold with each further one.
 const BACK_OFF_MS: u64 = 60_000;
@@ -46,6 +51,7 @@ pub(in crate::node) enum Reason {
     Isolated,
     Stalled,
     Slow(Stage),
+    Lossy,
     Priority,
 }
 
@@ -151,6 +157,16 @@ pub(super) fn next_move(
             } else {
                 as_trial(evidence, next)
             }
+        }
+        // The leader's own traffic may be what congests its links, so this is a trial.
+        Some(Fault::Lossy { permille }) => {
+            let limit_ms = evidence.commit_time_ms(leader).saturating_add(LOSS_COST_MS);
+            let is_better = |id| {
+                loses_less(evidence, id, permille)
+                    && !faults.contains_key(&id)
+                    && evidence.commit_time_ms(id) <= limit_ms
+            };
+            as_trial(evidence, move_if(Reason::Lossy, &is_better)?)
         }
         Some(_) => as_trial(evidence, move_if(Reason::Stalled, &|_| may_abdicate)?),
         None => move_if(Reason::Priority, &|id| {

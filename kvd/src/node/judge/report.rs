@@ -124,6 +124,10 @@ pub(in crate::node) enum LinkReport {
         round_trip: Delay,
         /// The shortest round trip in the last hour or two: the distance.
         best_ms: u32,
+        /// The share of round trips that wait for a retransmission. It is measured only after a loss
+        /// on some link of the member, and not up to release 0.6.0.
+        #[serde(default, rename = "loss", skip_serializing_if = "Option::is_none")]
+        loss_permille: Option<u16>,
     },
     /// The peer runs, but requests to it fail.
     Fails,

@@ -16,6 +16,7 @@ fn cluster(voters: u64) -> Evidence {
         let link = LinkReport::Works {
             round_trip: steady(1),
             best_ms: 1,
+            loss_permille: None,
         };
         let progress = MemberProgress {
             applied_term: 1,
@@ -165,12 +166,42 @@ fn a_distant_member_has_no_fault_unless_it_was_near() {
                 LinkReport::Works {
                     round_trip: steady(80),
                     best_ms,
+                    loss_permille: None,
                 },
             );
         }
         progress(&mut evidence, 0).delays.commit = steady(160);
         assert_eq!(reason(&evidence), expected);
         assert_eq!(judge(&evidence).faults.is_empty(), expected.is_none());
+    }
+}
+
+#[test]
+fn lost_packets_are_the_fault_of_a_member_only_if_the_others_lose_far_fewer() {
+    for (losses, lossy) in [
+        ([Some(80), Some(80), Some(0)], Some(0)),
+        ([Some(80), Some(0), Some(80)], Some(1)),
+        ([Some(80), Some(0), Some(0)], None),
+        ([Some(80), None, Some(0)], None),
+        ([Some(80), Some(80), None], None),
+        ([Some(80), Some(80), Some(30)], None),
+        ([Some(20), Some(20), Some(0)], None),
+    ] {
+        let mut evidence = cluster(3);
+        for ((from, to), loss_permille) in [(0, 1), (0, 2), (1, 2)].into_iter().zip(losses) {
+            let link = LinkReport::Works {
+                round_trip: steady(1),
+                best_ms: 1,
+                loss_permille,
+            };
+            progress(&mut evidence, from).links.insert(to, link);
+        }
+        let fault = lossy.map(|id| (id, Fault::Lossy { permille: 80 }));
+        assert_eq!(judge(&evidence).faults, fault.into_iter().collect());
+        assert_eq!(
+            reason(&evidence),
+            (lossy == Some(0)).then_some(Reason::Lossy)
+        );
     }
 }
 

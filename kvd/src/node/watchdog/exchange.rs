@@ -3,15 +3,21 @@
 //! A request carries this member's report, and its response the peer's. Both members therefore stay
 //! informed while either can reach the other. A probe fills a packet, unlike a heartbeat or a report.
 //! It has a connection of its own, so that a lost probe holds up nothing else.
+//!
+//! These requests are too few to give a rate of loss. After one is lost, the member therefore *surveys*
+//! all its links with many small probes, until the losses end.
 
 use std::collections::BTreeSet;
+use std::sync::Mutex;
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
-use tokio::time::{Instant, sleep, timeout_at};
+use kvd_core::lock::Locked as _;
+use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 
+use super::loss::{LossWindow, detect_loss};
 use super::window::DelayWindow;
 use crate::node::core::Core;
 use crate::node::judge::report::LinkReport;
@@ -25,6 +31,12 @@ const INTERVAL: Duration = Duration::from_millis(500);
 /// The interval while a decision may be near.
 const QUICK_INTERVAL: Duration = Duration::from_millis(125);
 
+/// A survey lasts this long after the last loss.
+const SURVEY_TIME: Duration = Duration::from_secs(5);
+
+/// The least time between its probes on one link.
+const SURVEY_INTERVAL: Duration = Duration::from_millis(20);
+
 /// More than the MTU of Ethernet.
 static PADDING: [u8; 2048] = [0; 2048];
 
@@ -35,6 +47,8 @@ pub(super) struct ReportExchange<'a> {
     pub(super) core: &'a Core,
     pub(super) reports: &'a RequestClient,
     pub(super) probes: &'a RequestClient,
+    /// When a request to any member was last found lost.
+    pub(super) last_loss: Mutex<Option<Instant>>,
 }
 
 impl ReportExchange<'_> {
@@ -82,9 +96,8 @@ impl ReportExchange<'_> {
             };
             let last_index = core.log.stats().last_index;
             let began = Instant::now();
-            let answer = core
-                .fetch_fitness(self.reports, id, &request, core.peer_timeout())
-                .await;
+            let fetch = core.fetch_fitness(self.reports, id, &request, core.peer_timeout());
+            let (answer, _) = self.watch_for_loss(id, fetch, self.probes).await;
             sleep(QUICK_INTERVAL).await;
             while began.elapsed() < INTERVAL && !(answer.is_some() && self.is_urgent(last_index)) {
                 sleep(QUICK_INTERVAL).await;
@@ -130,13 +143,67 @@ impl ReportExchange<'_> {
                     .links
                     .extend(meter.report.map(|report| (id, report)));
             });
-            sleep(if meter.failing_since.is_some() {
-                QUICK_INTERVAL
+            if meter.failing_since.is_some() {
+                sleep(QUICK_INTERVAL).await;
+            } else if meter.report.is_some() && self.has_recent_loss() {
+                self.survey(id, &mut meter.losses).await;
             } else {
-                INTERVAL
-            })
-            .await;
+                meter.losses = LossWindow::default();
+                sleep(INTERVAL).await;
+            }
         }
+    }
+
+    fn has_recent_loss(&self) -> bool {
+        self.last_loss
+            .locked()
+            .is_some_and(|at| at.elapsed() < SURVEY_TIME)
+    }
+
+    /// Sends small probes for one [`INTERVAL`].
+    async fn survey(&self, id: NodeId, losses: &mut LossWindow) {
+        let end = Instant::now() + INTERVAL;
+        while Instant::now() < end {
+            let next = Instant::now() + SURVEY_INTERVAL;
+            let probe = self.small_probe(self.probes, id);
+            let (is_answered, is_lost) = self.watch_for_loss(id, probe, self.reports).await;
+            if is_answered {
+                losses.record(is_lost);
+            }
+            sleep_until(next).await;
+        }
+    }
+
+    /// Completes a request, and returns whether it was lost at first. It must not use `other`.
+    async fn watch_for_loss<T>(
+        &self,
+        id: NodeId,
+        request: impl Future<Output = T>,
+        other: &RequestClient,
+    ) -> (T, bool) {
+        let (answer, is_lost) = detect_loss(request, || self.small_probe(other, id)).await;
+        if is_lost {
+            *self.last_loss.locked() = Some(Instant::now());
+        }
+        (answer, is_lost)
+    }
+
+    /// Sends a probe of one packet, and returns whether it is answered. It needs both connections
+    /// open, since a handshake would look like a loss.
+    async fn small_probe(&self, client: &RequestClient, id: NodeId) -> bool {
+        let Some(member) = self.core.member(id) else {
+            return false;
+        };
+        let addr = &member.raft_addr;
+        let is_open = |client: &RequestClient| client.connected_for(id, addr).is_some();
+        if !is_open(self.reports) || !is_open(self.probes) {
+            return false;
+        }
+        let request = Request::Probe(Bytes::new()).encode();
+        client
+            .call(id, addr, request, self.core.peer_timeout())
+            .await
+            .is_ok()
     }
 
     async fn probe(&self, id: NodeId, addr: &str) -> bool {
@@ -147,9 +214,8 @@ impl ReportExchange<'_> {
                 core.peers.connect(id, addr).await?;
             }
             let request = Request::Probe(Bytes::from_static(&PADDING)).encode();
-            self.probes
-                .call(id, addr, request, core.peer_timeout())
-                .await
+            let call = self.probes.call(id, addr, request, core.peer_timeout());
+            self.watch_for_loss(id, call, self.reports).await.0
         };
         matches!(timeout_at(deadline(core), probed).await, Ok(Ok(_)))
     }
@@ -161,6 +227,7 @@ struct LinkMeter {
     addr: String,
     report: Option<LinkReport>,
     round_trips: DelayWindow,
+    losses: LossWindow,
     /// The shortest round trip in this period and in the last.
     best: [Option<Duration>; 2],
     period_start: Option<Instant>,
@@ -182,6 +249,7 @@ impl LinkMeter {
         self.report = Some(LinkReport::Works {
             round_trip: self.round_trips.record(time, time + INTERVAL),
             best_ms: best.as_millis() as u32,
+            loss_permille: self.losses.permille(),
         });
     }
 

@@ -6,12 +6,13 @@
 mod directory;
 mod exchange;
 mod hangs;
+mod loss;
 mod meter;
 mod placement;
 mod sideline;
 mod window;
 
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use tokio::sync::watch;
@@ -80,6 +81,7 @@ impl Watchdog {
             core: &self.core,
             reports: &self.peers,
             probes: &self.probes,
+            last_loss: Mutex::default(),
         };
         tokio::join!(
             sideliner.run(),

@@ -100,7 +100,7 @@ impl<'a> Placement<'a> {
             self.begin_trial(failed, next.reason);
         }
         let _no_new_entries = core.log.standing().begin_handover();
-        if matches!(next.reason, Reason::Slow(_)) {
+        if matches!(next.reason, Reason::Slow(_) | Reason::Lossy) {
             self.drain(next.to).await;
         }
         if next.may_abdicate && next.reason != Reason::Priority {
@@ -148,7 +148,7 @@ impl<'a> Placement<'a> {
         let verdict = self.core.board.verdict();
         if matches!(
             verdict.faults.get(&self.core.id),
-            Some(Fault::Hung(_) | Fault::Isolated)
+            Some(Fault::Hung(_) | Fault::Isolated | Fault::Lossy { .. })
         ) {
             trial.report.is_unexplained = false;
         }
@@ -171,7 +171,7 @@ fn patience(reason: Reason) -> Duration {
     match reason {
         Reason::Hung | Reason::Behind => Duration::ZERO,
         Reason::Isolated | Reason::Stalled => URGENT_PATIENCE,
-        Reason::Slow(_) | Reason::Priority => PATIENCE,
+        Reason::Slow(_) | Reason::Lossy | Reason::Priority => PATIENCE,
     }
 }
 
@@ -186,6 +186,7 @@ fn cause(reason: Reason) -> &'static str {
         Reason::Slow(Stage::Link) => "this node's links are slow",
         Reason::Slow(Stage::Apply) => "this node applies slowly",
         Reason::Slow(Stage::Commit) => "commits are slow",
+        Reason::Lossy => "this node loses packets",
         Reason::Priority => "this node's replica-priority is 0",
     }
 }
