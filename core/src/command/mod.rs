@@ -268,11 +268,13 @@ fn execute(spec: &Spec, call: &Call<'_>, txn: &mut Txn<'_>) -> Result<Reply, sto
         Kind::Read(_) => {
             let view = txn.view();
             let reply = run_read(spec, call, &view)?;
+            let lookups = view.lookups();
             if txn.collects_events() {
                 for key in work::uncounted(|| missed_keys(spec, call.args, &view)) {
                     txn.tell("keymiss", key);
                 }
             }
+            txn.count_lookups(lookups);
             return Ok(reply);
         }
         Kind::Session(_) => panic!("{} cannot be in an entry", spec.name),

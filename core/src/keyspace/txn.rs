@@ -25,7 +25,7 @@ use super::encoding::Place;
 use super::lookahead::RowPosition;
 use super::record::{State, Version};
 use super::source::Source;
-use super::view::View;
+use super::view::{Lookups, View};
 use super::watch::History;
 use super::{Databases, Db, Failure, Limits, What, encoding, record, watch};
 use crate::command_limit::CommandLimit;
@@ -86,6 +86,8 @@ pub struct Txn<'a> {
     overdue_rows: Vec<(u32, RowPosition)>,
     /// The keys of indexed databases that were written since the indexes last followed.
     touched: Vec<(Db, Box<[u8]>)>,
+    /// See [`Self::take_lookups`].
+    lookups: Lookups,
     room: Room,
     /// See [`Self::is_past_room`].
     is_past_room: bool,
@@ -104,6 +106,7 @@ pub struct Savepoint {
     events: usize,
     removed: usize,
     touched: usize,
+    lookups: Lookups,
     databases: Databases,
     derived_bytes: u64,
     index: u64,
@@ -211,6 +214,7 @@ impl<'a> Txn<'a> {
             resumed_expiry: false,
             overdue_rows: Vec::new(),
             touched: Vec::new(),
+            lookups: Lookups::default(),
             room: Room::UNLIMITED,
             is_past_room: false,
             running: None,
@@ -243,6 +247,17 @@ impl<'a> Txn<'a> {
     #[doc(hidden)]
     pub fn take_resumed_expiry(&mut self) -> bool {
         std::mem::take(&mut self.resumed_expiry)
+    }
+
+    pub(crate) fn count_lookups(&mut self, lookups: Lookups) {
+        self.lookups.hits += lookups.hits;
+        self.lookups.misses += lookups.misses;
+    }
+
+    /// The lookups of read commands since the last call, without those that were rolled back.
+    #[doc(hidden)]
+    pub fn take_lookups(&mut self) -> Lookups {
+        std::mem::take(&mut self.lookups)
     }
 
     /// Starts collecting keyspace events.
@@ -443,6 +458,7 @@ impl<'a> Txn<'a> {
             events: self.event_count(),
             removed: self.removed.as_ref().map_or(0, Vec::len),
             touched: self.touched.len(),
+            lookups: self.lookups,
             databases: self.databases,
             derived_bytes: self.derived_bytes,
             index: self.version.index,
@@ -475,6 +491,7 @@ impl<'a> Txn<'a> {
             removed.truncate(savepoint.removed);
         }
         self.touched.truncate(savepoint.touched);
+        self.lookups = savepoint.lookups;
         (self.databases, self.derived_bytes) = (savepoint.databases, savepoint.derived_bytes);
     }
 

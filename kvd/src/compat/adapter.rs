@@ -110,6 +110,11 @@ impl<S: Service> Host for Adapter<S> {
             Condition::UsersConfirmed => self.0.confirm_users().await?,
             Condition::UsersRefreshed => self.0.refresh_users().await,
             Condition::UsersSpread(index) => self.0.spread_users(index).await,
+            Condition::Applied(index) => {
+                if let Some(node) = self.0.as_node() {
+                    node.await_applied_briefly(index).await;
+                }
+            }
             Condition::Quorum => {
                 if let Some(node) = self.0.as_node() {
                     node.await_quorum().await;

@@ -51,8 +51,7 @@ pub struct Metrics {
     pub input_bytes: AtomicU64,
     /// Bytes sent to clients.
     pub output_bytes: AtomicU64,
-    /// Successful key lookups. Reads batched with writes are not counted, since every member
-    /// executes them.
+    /// Successful key lookups by the reads of this node's clients.
     pub hits: AtomicU64,
     /// Failed key lookups.
     pub misses: AtomicU64,

@@ -206,6 +206,16 @@ impl Node {
         {}
     }
 
+    /// Gives this node a moment to apply entry `index`.
+    pub(crate) async fn await_applied_briefly(&self, index: u64) {
+        /// Enough for a follower that keeps up. One that does not must still answer INFO.
+        const PATIENCE: Duration = Duration::from_millis(100);
+        if let Some(core) = self.lifecycle.core() {
+            let mut progress = core.machine.progress();
+            drop(timeout(PATIENCE, progress.wait_for(|now| now.index >= index)).await);
+        }
+    }
+
     /// Advances replicated time to the leader's clock.
     ///
     /// # Errors

@@ -157,6 +157,8 @@ pub enum Condition {
     UsersSpread(u64),
     /// A majority confirms a leader, or the node belongs to no cluster. It never fails.
     Quorum,
+    /// The node has applied the entry at this index. It gives up quickly, and never fails.
+    Applied(u64),
 }
 
 /// A port on which a member serves clients.
@@ -270,6 +272,7 @@ impl Host for Node {
             Condition::UsersRefreshed => self.refresh_users().await,
             Condition::UsersSpread(index) => self.spread_users(index).await,
             Condition::Quorum => self.await_quorum().await,
+            Condition::Applied(index) => self.await_applied_briefly(index).await,
         }
         Ok(())
     }

@@ -5,6 +5,8 @@ use kvd_tests::{
     Node, assert_equal_replicas, cluster, done, join, leader, shared, text, until, words,
 };
 
+use crate::dialogue::Dialogue as _;
+
 /// Enough elements for several pages.
 const ELEMENTS: i64 = 300;
 
@@ -177,4 +179,40 @@ fn short_and_long_range_reads_keep_their_order_in_a_pipeline() {
     assert!(client.receive().unwrap() == elements(4));
     assert_eq!(client.receive().unwrap(), Reply::Int(4));
     assert_eq!(nodes[0].info_number("keyspace_hits"), hits + 3);
+}
+
+#[test]
+fn reads_among_writes_count_as_hits_and_misses_once_on_the_node_of_their_client() {
+    let _shared = shared();
+    let temp = tempfile::tempdir().unwrap();
+    let nodes = cluster(temp.path(), &["redb", "redb"]);
+    let mut client = nodes[0].client();
+    client.asks("RPUSH short a", "1");
+    client.call(&["RPUSH", "long", &"x".repeat(300_000)]);
+    let counts =
+        |node: &Node| ["keyspace_hits", "keyspace_misses"].map(|name| node.info_number(name));
+    for (pipeline, expected) in [
+        ("SET k 1; GET k; GET none; INCR k; MGET k none k", [3, 2]),
+        ("SET k 1; LRANGE short 0 -1; HGETALL none; SET k 2", [1, 1]),
+        ("MULTI; SET k 1; GET k; EXEC; MULTI; GET none; EXEC", [1, 1]),
+        ("GET k; EVAL return 0; GET none", [1, 1]),
+        // Apply begins this transaction, and then leaves it to the client's node.
+        ("SET k 1; MULTI; GET k; LRANGE long 0 -1; EXEC", [2, 0]),
+    ] {
+        for node in &nodes {
+            node.client().asks("CONFIG RESETSTAT", "OK");
+        }
+        for node in &nodes {
+            let mut client = node.client();
+            client.say(pipeline);
+            for _ in pipeline.split("; ") {
+                assert!(!client.receive().unwrap().is_error());
+            }
+        }
+        for node in &nodes {
+            // A read waits until its node has applied all writes.
+            node.client().asks("DBSIZE", "3");
+            assert_eq!(counts(node), expected, "{pipeline}");
+        }
+    }
 }

@@ -4,6 +4,7 @@ use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, OnceLock};
 
 use derive_new::new;
+use kvd_core::keyspace::Lookups;
 use kvd_core::keyspace::collection::ENGINE_VALUE_BYTES;
 use kvd_core::level::{DATA_TYPES_LEVEL, FEATURE_LEVEL};
 use kvd_core::resp::Reply;
@@ -13,6 +14,7 @@ use tokio::sync::watch;
 
 use crate::config::Values;
 use crate::data_dir::{Identity, Stage};
+use crate::metrics::Metrics;
 use crate::node::core::{Core, Leadership};
 use crate::node::error::StartError;
 use crate::node::membership::feature_level::storable;
@@ -138,6 +140,7 @@ impl Opener {
         let watcher = Arc::new(Watcher {
             id: identity.node,
             origins: origins.clone(),
+            metrics: resources.metrics.clients.clone(),
             fatal: setup.fatal.clone(),
         });
         let machine = StateMachine::start(
@@ -192,10 +195,11 @@ impl Opener {
     }
 }
 
-/// Completes waiting proposals from the state machine's notifications.
+/// Completes waiting proposals from the state machine's notifications, and counts their reads.
 struct Watcher {
     id: NodeId,
     origins: Arc<Origins>,
+    metrics: Arc<Metrics>,
     fatal: OnFatal,
 }
 
@@ -203,6 +207,12 @@ impl Observer for Watcher {
     fn applied(&self, origin: u64, sequence: u64, index: u64, replies: &[Reply]) {
         if origin == self.id {
             self.origins.applied(sequence, index, replies);
+        }
+    }
+
+    fn looked_up(&self, origin: Option<u64>, lookups: Lookups) {
+        if origin.is_none_or(|origin| origin == self.id) {
+            self.metrics.looked_up(lookups);
         }
     }
 

@@ -121,7 +121,15 @@ fn apply(
     *shared.running.locked() = None;
     let expired: usize = outcomes.iter().map(|outcome| outcome.expired).sum();
     shared.expired.fetch_add(expired as u64, Ordering::Relaxed);
-    for ((entry, _), outcome) in batch.iter().zip(&outcomes) {
+    for ((entry, responder), outcome) in batch.iter().zip(&outcomes) {
+        for (origin, lookups) in &outcome.lookups {
+            // Only a forwarded batch names its origin, and only the proposing node has a responder.
+            if *origin != 0 {
+                observer.looked_up(Some(*origin), *lookups);
+            } else if responder.is_some() {
+                observer.looked_up(None, *lookups);
+            }
+        }
         for ((origin, sequence), replies) in outcome.origins.iter().zip(&outcome.applied.groups) {
             if *origin != 0 {
                 observer.applied(*origin, *sequence, entry.log_id.index, replies);

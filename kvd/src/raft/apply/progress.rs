@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use kvd_core::keyspace::ExpiryFloor;
+use kvd_core::keyspace::{ExpiryFloor, Lookups};
 use kvd_core::lock::Locked as _;
 use kvd_core::resp::Reply;
 use kvd_core::work::RunningCommand;
@@ -45,6 +45,11 @@ pub struct ApplyProgress {
 pub trait Observer: Send + Sync {
     /// A command batch from `origin` was applied.
     fn applied(&self, origin: u64, sequence: u64, index: u64, replies: &[Reply]);
+
+    /// The reads of a command batch have looked keys up. `origin` is `None` if this node has appended
+    /// the batch for a client of its own.
+    #[doc(hidden)]
+    fn looked_up(&self, _origin: Option<u64>, _lookups: Lookups) {}
 
     /// The state machine has stopped permanently, with this exit code.
     fn stopped(&self, code: i32, reason: &str);

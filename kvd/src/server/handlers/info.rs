@@ -4,6 +4,7 @@ use kvd_core::resp::Reply;
 
 use super::replication::shown_status;
 use crate::server::cluster;
+use crate::server::host::Condition;
 use crate::server::info::Info;
 use crate::server::sentinel::Audience;
 use crate::server::session::Session;
@@ -22,6 +23,10 @@ pub(super) async fn info(session: &Session, shared: &Shared, sections: &[String]
         false => &session.entry.local_addr,
     });
     let (host, parts) = (&*shared.host, &shared.operations);
+    if wanted("stats") && session.last_write() > 0 {
+        // A follower counts the reads among writes when it applies them, which may follow the reply.
+        drop(host.ensure(Condition::Applied(session.last_write())).await);
+    }
     let status = shown_status(session, host, &parts.cut_off);
     let sentinel = || parts.sentinel.view(host.status(), Audience::SentinelPort);
     let info = Info::new(shared, status, port);

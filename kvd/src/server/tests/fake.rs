@@ -175,7 +175,10 @@ impl Host for Fake {
         match condition {
             Condition::TimeAdvanced => state.ticked_ms = state.clock_ms,
             // It executes the commands of every level, and has no other member to ask.
-            Condition::Level(..) | Condition::UsersConfirmed | Condition::UsersRefreshed => {}
+            Condition::Level(..)
+            | Condition::Applied(_)
+            | Condition::UsersConfirmed
+            | Condition::UsersRefreshed => {}
             Condition::UsersSpread(_) | Condition::Quorum => panic!("the fake has no peers"),
         }
         Ok(())

@@ -3,13 +3,14 @@
 //! Replies depend only on the entry and the state, never on a clock or a random source. An engine
 //! failure stops this node. A command failure is a reply, the same on every node.
 
-use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
 use kvd_core::command::replicated::acl::USERS_KEY;
 use kvd_core::keyspace::encoding::system_key;
-use kvd_core::keyspace::{Databases, Db, ExpiryFloor, Failure, Finished, State, Txn, View};
+use kvd_core::keyspace::{
+    Databases, Db, ExpiryFloor, Failure, Finished, Lookups, State, Txn, View,
+};
 use kvd_core::level::{DOCUMENTS_LEVEL, OPERATIONS_LEVEL, SHARDS_LEVEL};
 use kvd_core::storage::Store;
 use kvd_core::work::RunningCommand;
@@ -106,6 +107,8 @@ pub struct Outcome {
     pub origins: Vec<(u64, u64)>,
     /// How many keys it removed because they had expired.
     pub expired: usize,
+    /// The origin and the key lookups of each batch that has reads.
+    pub(crate) lookups: Vec<(u64, Lookups)>,
     /// The entry requested a digest.
     asked: bool,
     /// Its memtable has grown large, or it has done all the work that an entry may do.
@@ -119,14 +122,25 @@ impl Outcome {
             applied: Applied::default(),
             origins: Vec::new(),
             expired: 0,
+            lookups: Vec::new(),
             asked: false,
             is_full: false,
             authored: Vec::new(),
         }
     }
 
-    /// Adds the outcome of a batch, and the range of its keyspace events.
-    pub(crate) fn add(&mut self, group: &Group, batch: BatchOutcome, events: Range<usize>) {
+    /// Adds the outcome of the batch that `txn` has just executed.
+    pub(crate) fn add(
+        &mut self,
+        group: &Group,
+        batch: BatchOutcome,
+        txn: &mut Txn<'_>,
+        first_event: usize,
+    ) {
+        let lookups = txn.take_lookups();
+        if lookups != Lookups::default() {
+            self.lookups.push((group.origin, lookups));
+        }
         // The origin of a deferred batch goes on waiting.
         self.origins.push(match batch {
             BatchOutcome::Deferred => (0, 0),
@@ -134,6 +148,7 @@ impl Outcome {
         });
         self.applied.groups.push(batch.encode());
         if let Some(author) = group.author {
+            let events = first_event..txn.event_count();
             self.authored.push(Authored { author, events });
         }
     }
@@ -622,7 +637,7 @@ fn apply(
             &mut outcome.asked,
         );
         let batch = batch.map_err(|error| error.at(index))?;
-        outcome.add(group, batch, first_event..txn.event_count());
+        outcome.add(group, batch, txn, first_event);
     }
     cursor.end_entry(txn);
     outcome.is_full = txn.room().any == 0 || txn.bytes() >= MEMTABLE_BYTES;

@@ -253,7 +253,7 @@ impl Rehearsal<'_> {
             }
             is_exact &= batch.is_exact;
             unlogged_time += batch.unlogged_time;
-            outcome.add(&batch.group, batch.outcome, first_event..txn.event_count());
+            outcome.add(&batch.group, batch.outcome, &mut txn, first_event);
             prepared.groups.push(batch.group);
             prepared.messages.extend(batch.messages);
             work += room.any - txn.room().any;
