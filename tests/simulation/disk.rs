@@ -25,6 +25,14 @@ enum Record {
     Commit(LogId),
 }
 
+/// When an entry reached one node's log.
+pub(crate) struct TracedAppend {
+    pub(crate) id: LogId,
+    pub(crate) body: Body,
+    pub(crate) written_at: Instant,
+    pub(crate) synced_at: Option<Instant>,
+}
+
 /// The disk of one node's log.
 pub(crate) struct LogDisk {
     /// The synced records.
@@ -37,6 +45,8 @@ pub(crate) struct LogDisk {
     pub(crate) truncations: u64,
     /// The additional time of each sync. A change also applies to a running one.
     pub(crate) delay: Duration,
+    /// `None` unless a scenario has asked for it.
+    pub(crate) trace: Option<Vec<TracedAppend>>,
 }
 
 impl Default for LogDisk {
@@ -47,6 +57,7 @@ impl Default for LogDisk {
             written: Vec::new(),
             truncations: 0,
             delay: Duration::ZERO,
+            trace: None,
         }
     }
 }
@@ -72,7 +83,13 @@ impl LogDisk {
         self.synced += count;
         for record in self.written.drain(..count) {
             let done = match record {
-                Record::Append(id, body) => self.durable.append(id, body),
+                Record::Append(id, body) => {
+                    let mut trace = self.trace.iter_mut().flatten();
+                    if let Some(append) = trace.rfind(|append| append.id == id) {
+                        append.synced_at.get_or_insert_with(Instant::now);
+                    }
+                    self.durable.append(id, body)
+                }
                 Record::Truncate(last) => self.durable.truncate_after(last),
                 Record::Purge(upto) => self.durable.purge(upto),
                 Record::Vote(vote) => self.durable.save_vote(vote),
@@ -146,6 +163,14 @@ impl SimJournal {
 
 impl Journal for SimJournal {
     fn append(&mut self, id: LogId, body: Body) -> io::Result<()> {
+        if let Some(trace) = &mut self.disk.lock().unwrap().trace {
+            trace.push(TracedAppend {
+                id,
+                body: body.clone(),
+                written_at: Instant::now(),
+                synced_at: None,
+            });
+        }
         self.write(Record::Append(id, body.clone()));
         self.now.append(id, body)
     }

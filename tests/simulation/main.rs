@@ -13,6 +13,7 @@
 //! cargo test ... -- --seed 42 --shard-changes               the same with an operator's changes
 //! cargo test ... -- --seed 42 --liveness                    one seed of slow and hung calls
 //! cargo test ... -- --seed 42 --degraded                    one seed of degraded members
+//! cargo test ... -- --seed 42 --impatient                   one seed of clients that leave in stalls
 //! ```
 //!
 //! With `--long` or `KVD_SEEDS` it also checks that it detects the injected [`bugs`].
@@ -32,6 +33,7 @@ mod collections;
 mod degraded;
 mod disk;
 mod engine;
+mod impatient;
 mod liveness;
 mod net;
 mod pipelines;
@@ -66,6 +68,9 @@ const DEGRADED_EVERY: u64 = 5;
 
 /// One seed in this many also runs mixed pipelines. It is odd, so that both kinds of link occur.
 const PIPELINES_EVERY: u64 = 3;
+
+/// One seed in this many also runs impatient clients.
+const IMPATIENT_EVERY: u64 = 6;
 
 /// Seeds of which one must show an injected bug.
 const PLANTED_SEEDS: u64 = 200;
@@ -263,7 +268,7 @@ fn all(part: Part) -> ExitCode {
 }
 
 /// The scenarios of a seed, and how often each runs: a second run checks determinism.
-fn scenarios(seed: u64, first: u64) -> [(Scenario, usize); 7] {
+fn scenarios(seed: u64, first: u64) -> [(Scenario, usize); 8] {
     let every = |seeds: u64| usize::from((seed - first).is_multiple_of(seeds));
     // Only even seeds run all workloads.
     let is_first_even = seed == first.next_multiple_of(2);
@@ -275,6 +280,10 @@ fn scenarios(seed: u64, first: u64) -> [(Scenario, usize); 7] {
         (Scenario::ShardChanges, every(SHARDS_EVERY)),
         (Scenario::Liveness, every(LIVENESS_EVERY)),
         (Scenario::Degraded, every(DEGRADED_EVERY)),
+        (
+            Scenario::Impatient,
+            every(IMPATIENT_EVERY) + usize::from(seed == first),
+        ),
         (Scenario::Pipelines, every(PIPELINES_EVERY)),
         (Scenario::Scripts, every(SCRIPTS_EVERY)),
         (Scenario::RandomFaults, 1 + usize::from(is_first_even)),

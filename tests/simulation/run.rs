@@ -18,7 +18,7 @@ use crate::collections::Collections;
 use crate::net::{MONITOR, Wires};
 use crate::pipelines::PipelineLoad;
 use crate::world::{MEMBERS, World, client_addr, name, raft_addr, say};
-use crate::{degraded, liveness, scripts, shards};
+use crate::{degraded, impatient, liveness, scripts, shards};
 
 const CLIENTS: usize = 4;
 
@@ -323,11 +323,14 @@ pub(crate) enum Scenario {
     Liveness,
     /// See [`degraded`].
     Degraded,
+    /// See [`impatient`].
+    Impatient,
 }
 
 impl Scenario {
     /// Each with its command-line option, except the default.
-    pub(crate) const OPTIONS: [(Scenario, &str); 7] = [
+    pub(crate) const OPTIONS: [(Scenario, &str); 8] = [
+        (Scenario::Impatient, "--impatient"),
         (Scenario::Degraded, "--degraded"),
         (Scenario::Pipelines, "--pipelines"),
         (Scenario::Liveness, "--liveness"),
@@ -367,6 +370,7 @@ pub(crate) fn run(seed: u64, scenario: Scenario) -> Result<String, String> {
     match scenario {
         Scenario::RandomFaults | Scenario::Pipelines => runtime.block_on(live(seed, scenario)),
         Scenario::Degraded => runtime.block_on(degraded::run(seed)),
+        Scenario::Impatient => runtime.block_on(impatient::run(seed)),
         Scenario::Liveness => runtime.block_on(liveness::run(seed)),
         Scenario::Scripts => runtime.block_on(scripts::run(seed, discards)),
         Scenario::Shards => runtime.block_on(shards::run(seed, shards::Plan::Faults)),

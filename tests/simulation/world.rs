@@ -21,7 +21,7 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::bugs::{Plant, planted};
-use crate::disk::{LogDisk, SimJournal, Tasks, wipe};
+use crate::disk::{LogDisk, SimJournal, Tasks, TracedAppend, wipe};
 use crate::engine;
 use crate::net::Wires;
 
@@ -91,6 +91,7 @@ pub(crate) struct World {
     /// See [`Tasks::job_time`].
     pub(crate) job_time: Duration,
     pub(crate) max_log_bytes: u64,
+    pub(crate) write_timeout: Duration,
     /// The member that was last reconnected or resumed. It may still believe that it leads.
     pub(crate) back: watch::Sender<usize>,
     _temp: tempfile::TempDir,
@@ -180,6 +181,7 @@ impl World {
             crashes_with_deltas: 0,
             job_time: Duration::ZERO,
             max_log_bytes: 6000,
+            write_timeout: Duration::from_secs(5),
             back: watch::Sender::new(0),
             _temp: temp,
         }
@@ -214,7 +216,7 @@ impl World {
             announce_raft_addr: raft_addr(n),
             name: name(n),
             hold: Duration::from_secs(2),
-            write_timeout: Duration::from_secs(5),
+            write_timeout: self.write_timeout,
             limits: ConfigLimits {
                 key_bytes_max: 64 << 10,
                 value_bytes_max: 1 << 20,
@@ -432,6 +434,15 @@ impl World {
     /// How often a member's log has been truncated.
     pub(crate) fn truncations(&self, n: usize) -> u64 {
         self.members[n].log.lock().unwrap().truncations
+    }
+
+    /// The appends of all members since the last call. The first call begins to record them.
+    pub(crate) fn take_appends(&self) -> Vec<TracedAppend> {
+        self.members
+            .iter()
+            .filter_map(|member| member.log.lock().unwrap().trace.replace(Vec::new()))
+            .flatten()
+            .collect()
     }
 
     pub(crate) fn cut_off(&self, n: usize) {
