@@ -8,7 +8,7 @@ use bytes::Bytes;
 use derive_new::new;
 use kvd_core::pubsub::Message;
 use kvd_core::resp::Reply;
-use tokio::sync::{Mutex, oneshot};
+use tokio::sync::{Mutex, oneshot, watch};
 use tokio::time::Instant;
 
 use super::core::Leadership;
@@ -29,6 +29,9 @@ pub(super) struct PeerPort {
     /// while messages are delivered.
     #[new(default)]
     publishing: Arc<Mutex<BTreeMap<(u128, NodeId), u64>>>,
+    /// The latest connection on which each member has forwarded batches.
+    #[new(default)]
+    forwarding: watch::Sender<BTreeMap<NodeId, u64>>,
 }
 
 impl transport::RequestHandler for PeerPort {
@@ -51,6 +54,10 @@ impl transport::RequestHandler for PeerPort {
                 Ok(Request::Publish { messages }) if !stranger || port.is_shard(from.cluster) => {
                     port.publish(&from, connection, messages).await?
                 }
+                Ok(request @ Request::Forward { .. }) if !stranger => {
+                    port.append_forwarded(from.node, connection, request)
+                        .await?
+                }
                 // A lifecycle change must finish even if the peer disconnects.
                 Ok(request @ (Request::Adopt { .. } | Request::Removed)) => {
                     let changed = crate::env::spawn(async move {
@@ -70,6 +77,30 @@ impl transport::RequestHandler for PeerPort {
 }
 
 impl PeerPort {
+    /// `None` once the member forwards on a later connection. It has given these batches up by then, and
+    /// they must not follow its later writes.
+    async fn append_forwarded(
+        &self,
+        from: NodeId,
+        connection: u64,
+        request: Request,
+    ) -> Option<Response> {
+        self.forwarding.send_if_modified(|latest| {
+            let is_later = latest.get(&from) < Some(&connection);
+            if is_later {
+                latest.insert(from, connection);
+            }
+            is_later
+        });
+        let mut latest = self.forwarding.subscribe();
+        let replaced = async { drop(latest.wait_for(|latest| latest[&from] > connection).await) };
+        tokio::select! {
+            biased;
+            () = replaced => None,
+            response = Box::pin(self.answer(from, request, false)) => Some(response),
+        }
+    }
+
     async fn answer_shard(&self, from: u128, call: &[u8]) -> Response {
         let shard = match self.lifecycle.serving() {
             Ok(services) => services.shard_port.clone(),

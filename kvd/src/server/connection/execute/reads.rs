@@ -78,7 +78,6 @@ pub(super) async fn read_transaction(
         let read = Box::pin(read_watched(reader, session, step, requests));
         return Ok(socket.watching(read).await);
     }
-    session.entry.cancellation.watch();
     let read = Box::pin(read_watched(reader, session, step, requests));
     if let Some(executed) = socket.while_connected(read).await? {
         return Ok(executed);
