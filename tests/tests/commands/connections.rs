@@ -119,6 +119,8 @@ fn seven_members_with_256_descriptors_are_healthy() {
     let temp = tempfile::tempdir().unwrap();
     let mut nodes: Vec<Node> = (0..7)
         .map(|n| Node::new(temp.path(), &format!("node{n}"), "redb").open_files_max(256))
+        // Seven processes can starve each other, and an election would interrupt a JOIN.
+        .map(|node| node.with(&["--election-timeout", "2s"]))
         .collect();
     join(&mut nodes);
     for node in &nodes {

@@ -127,18 +127,13 @@ impl Lifecycle {
         // Serve until Raft has stopped, not only until shutdown begins: a leader that transfers
         // leadership must hear from its successor.
         let mut stopped = self.stopped.subscribe();
-        let lifecycle = Arc::downgrade(self);
-        let others = move || {
-            let core = lifecycle.upgrade().and_then(|lifecycle| lifecycle.core());
-            core.map_or(0, |core| core.members().len().saturating_sub(1))
-        };
         // A socket is bound to the runtime that accepted it.
         self.spawn(async move {
             let stop = async {
                 // The node owns the sender, so this cannot fail.
                 drop(stopped.wait_for(|stopped| *stopped).await);
             };
-            transport::serve_members(service, listener, others, stop).await;
+            transport::serve(service, listener, stop).await;
         });
     }
 

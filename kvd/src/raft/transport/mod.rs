@@ -46,7 +46,6 @@ pub use handshake::{Gate, Hello, Identity, Refusal, RefusalCode, Welcome};
 pub use keyring::Keyring;
 pub use link::CallError;
 pub(crate) use patient::PatientPort;
-pub(crate) use server::serve_members;
 pub use server::{PeerIdentity, PortError, RaftPort, RaftSlot, RequestHandler, Service, serve};
 
 use crate::env::{Net, Workers};

@@ -245,20 +245,10 @@ impl Service {
 /// closed. Connections are served on the runtime of the context.
 pub async fn serve(
     service: Arc<Service>,
-    listener: Box<dyn Listener>,
-    stop: impl Future<Output = ()>,
-) {
-    serve_members(service, listener, || 0, stop).await;
-}
-
-/// Like [`serve`], with further room for each of the other members, which `others` counts.
-pub(crate) async fn serve_members(
-    service: Arc<Service>,
     mut listener: Box<dyn Listener>,
-    others: impl Fn() -> usize,
     stop: impl Future<Output = ()>,
 ) {
-    let mut room = ConnectionRoom::new(service.ctx.limits.connections_max, others);
+    let room = Arc::new(ConnectionRoom::new(service.ctx.limits.connections_max));
     // Unfinished handshakes, oldest first. Dropping a sender ends its connection.
     let mut handshakes = VecDeque::<oneshot::Sender<()>>::new();
     let mut stop = std::pin::pin!(stop);
@@ -282,11 +272,12 @@ pub(crate) async fn serve_members(
                 let (keep, evicted) = oneshot::channel();
                 handshakes.push_back(keep);
                 let service = service.clone();
+                let room = room.clone();
                 let generation = service.generation.subscribe();
                 let io = service.ctx.io.clone();
                 let _entered = io.enter();
                 env::spawn(connection(
-                    service, stream, peer, generation, permit, evicted,
+                    service, stream, peer, generation, room, permit, evicted,
                 ));
             }
             Err(error) => {
@@ -307,6 +298,7 @@ async fn connection(
     stream: Stream,
     peer: String,
     mut generation: watch::Receiver<u64>,
+    room: Arc<ConnectionRoom>,
     permit: OwnedSemaphorePermit,
     evicted: oneshot::Receiver<()>,
 ) {
@@ -324,6 +316,9 @@ async fn connection(
             Ok(conn) => conn?,
             Err(_) => return Err(WireError::Silent(limits.handshake).into()),
         };
+        if conn.hello.sender.cluster == service.ctx.gate.identity().cluster {
+            room.count_member(conn.hello.sender.node, &permit);
+        }
         let secret = conn.secret.clone();
         match conn.hello.kind {
             ConnKind::Append | ConnKind::Control | ConnKind::Request => {
