@@ -50,11 +50,9 @@ pub(super) async fn push_and_remove(case: Case<'_>) -> Option<Finding> {
     let round = case.round;
     let (wait, pipeline) = PIPELINES[round.below(PIPELINES.len())];
     let mut worker = case.send(wait).await;
-    // A pipeline waits only a second for its workers, so no stall may come between the two.
     let sends_at = match round.stall {
-        Stall::SlowFollowerApply => round.moment(),
         Stall::HungDisks | Stall::ClientPause => round.ends - round.millis(0..3000),
-        _ => return None,
+        _ => round.moment(),
     };
     sleep_until(sends_at).await;
     case.call(pipeline).await?;
