@@ -8,9 +8,9 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use crate::command::data::search::{may_index, step};
-use crate::command::{self, Call, Spec};
+use crate::command::{self, BoundedRead, Call, Spec};
 use crate::keyspace::{Db, Limits, Txn};
-use crate::level::{DOCUMENTS_LEVEL, FEATURE_LEVEL, WORK_LEVEL};
+use crate::level::{DOCUMENTS_LEVEL, FEATURE_LEVEL, STEPS_LEVEL, WORK_LEVEL};
 use crate::resp::Reply;
 use crate::resp::parser::{self, Parsed, RequestParser};
 use crate::search::{self, IndexBacklog, StepScope};
@@ -98,6 +98,7 @@ impl Section {
             word.clone_from(&self.kept);
         }
         let words: Vec<&[u8]> = words.iter().map(Vec::as_slice).collect();
+        let bounded = self.bounded_read(&words);
         let mut replies = Vec::new();
         let mut waits = false;
         let units = self.entry(commits, |txn| {
@@ -113,7 +114,40 @@ impl Section {
         self.last_reply = replies.pop().unwrap();
         let weight = if waits { "w" } else { "" };
         let failure = if has_failed { "!" } else { "" };
-        format!("{units}{weight}{failure}")
+        match bounded {
+            Some(bounded) if bounded != units.to_string() => {
+                format!("{units}{weight}{failure}/{bounded}")
+            }
+            _ => format!("{units}{weight}{failure}"),
+        }
+    }
+
+    /// The result of a batch as a step that only reads; `None` if it cannot be one.
+    fn bounded_read(&mut self, words: &[&[u8]]) -> Option<String> {
+        if self.level < STEPS_LEVEL {
+            return None;
+        }
+        let mut reads = Vec::new();
+        for args in words.split(|word| *word == b";") {
+            let spec = command::lookup(args).ok()?.logged_row()?;
+            if spec.is_write() {
+                return None;
+            }
+            reads.push((spec, Call::new(args, SEED)));
+        }
+        let mut read = BoundedRead::default();
+        let mut stays = true;
+        let units = self.entry(false, |txn| {
+            charged(txn, |txn| {
+                stays = reads.iter().all(|(spec, call)| {
+                    let reply =
+                        read.run(call, txn, |call, txn| command::run_write(spec, call, txn));
+                    reply.unwrap().is_some()
+                });
+            })
+        });
+        let cut = if stays { "" } else { "c" };
+        Some(format!("{units}{cut}"))
     }
 
     fn entry<T>(&mut self, commits: bool, run: impl FnOnce(&mut Txn<'_>) -> T) -> T {
