@@ -28,6 +28,7 @@ use kvd_core::keyspace::Db;
 use kvd_core::level::STEPS_LEVEL;
 use kvd_core::lock::Locked as _;
 use tokio::sync::oneshot;
+use tokio::time::Instant;
 
 use self::dispatcher::RunningRound;
 pub(super) use self::waiter::{Recheck, Served, Waiter};
@@ -103,8 +104,17 @@ impl BlockedClients {
     /// is the entry of `requests`.
     pub(super) async fn yield_after_write(&self, requests: &[&Request], index: u64) {
         if WokenKeys::new(self).signal(requests, index) {
-            // Their attempts are usually queued by then, ahead of that command.
             let _ = tokio::time::timeout(YIELD_TIME_MAX, self.yield_to_waiters()).await;
+        }
+    }
+
+    /// Goes on yielding if the write that `began` then may have reached [`YIELD_TIME_MAX`]. The next
+    /// step of its pipeline could remove the job, so that waits as long as an attempt can take.
+    pub(super) async fn finish_yield(&self, began: Instant) {
+        if began.elapsed() >= YIELD_TIME_MAX {
+            let settings = self.settings.get();
+            let patience = settings.hold + settings.write_timeout;
+            let _ = tokio::time::timeout(patience, self.yield_to_waiters()).await;
         }
     }
 

@@ -163,6 +163,22 @@ fn workers_that_give_up_on_a_follower_without_a_quorum_take_no_job() {
 }
 
 #[test]
+fn a_pipeline_waits_for_the_worker_on_a_follower_that_lags() {
+    with_members(3, PATIENT, |nodes| {
+        let follower = &nodes[1];
+        let mut worker = blocked(follower, "BRPOP q 0");
+        delay(follower, "sync", HANG, "/");
+        // A long entry is synced off Raft's thread, so the follower still gets the leader's response.
+        let filler = format!("SET filler {}", "x".repeat(8000));
+        let mut producer = waiting(follower, &[&filler, "LPUSH q job", "DEL q"]);
+        pause("longer than a reply yields", Duration::from_millis(1500));
+        release(follower);
+        producer.hears("OK; 1; 0");
+        worker.hears("[q job]");
+    });
+}
+
+#[test]
 fn a_pop_on_a_follower_that_lags_tries_its_keys_in_order() {
     with_members(3, PATIENT, |nodes| {
         let follower = &nodes[1];

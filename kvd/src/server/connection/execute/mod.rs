@@ -72,7 +72,7 @@ impl BatchExecutor {
             .filter(|_| last.runs_alone())
             .map(|request| request.spec);
         let has_writes = steps.iter().any(BatchStep::writes);
-        let rules =
+        let mut rules =
             has_writes.then(|| ProposalRules::new(&*shared.host, &shared.blocked, session, steps));
         let ends_with_pop = matches!(last, BatchStep::Blocking(pop) if pop.spec.is_write());
         if has_writes || ends_with_pop {
@@ -101,7 +101,7 @@ impl BatchExecutor {
             let stays_out = self.proposer.take_has_left_out_step()
                 && (!steps[0].writes() || steps[0].attempt().is_some());
             let mut proposal = rules
-                .as_ref()
+                .as_mut()
                 .filter(|_| !stays_out)
                 .and_then(|rules| rules.proposal(steps));
             output.socket().forget_silence();
@@ -201,6 +201,10 @@ impl BatchExecutor {
                         started,
                     ))
                     .await
+                }
+                Ok(()) if rules.as_ref().is_some_and(|rules| rules.ends_for_worker) => {
+                    let served = Box::pin(shared.blocked.finish_yield(started));
+                    output.socket().watching(served).await;
                 }
                 Ok(()) => {}
             }

@@ -45,6 +45,8 @@ pub(super) struct ProposalRules<'a> {
     bytes_max: usize,
     topics: &'a Topics,
     blocked: &'a BlockedClients,
+    /// The last proposal ends before a step that would pass a woken worker.
+    pub(super) ends_for_worker: bool,
 }
 
 impl<'a> ProposalRules<'a> {
@@ -64,11 +66,13 @@ impl<'a> ProposalRules<'a> {
             bytes_max: host.limits().group_bytes_max,
             topics: &host.audience().topics,
             blocked,
+            ends_for_worker: false,
         }
     }
 
     /// The longest proposal that begins with the first step, if it has a write.
-    pub(super) fn proposal(&self, steps: &[BatchStep]) -> Option<Segment> {
+    pub(super) fn proposal(&mut self, steps: &[BatchStep]) -> Option<Segment> {
+        self.ends_for_worker = false;
         let first = &steps[0];
         let db = first.commands().next()?.db;
         if steps.len() == 1 || !self.may_share(first) {
@@ -107,6 +111,7 @@ impl<'a> ProposalRules<'a> {
                     step.request().is_some_and(Request::runs_script),
                 )
             {
+                self.ends_for_worker = true;
                 break;
             }
             len += 1;
