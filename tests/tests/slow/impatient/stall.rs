@@ -77,7 +77,9 @@ impl<'n> Stall<'n> {
     pub(super) fn end(mut self) {
         match self.cause {
             StallCause::Script => {
-                self.leader.client().asks("SCRIPT KILL", "OK");
+                until("the script is killed", || {
+                    self.leader.client().run("SCRIPT KILL") == Reply::Ok
+                });
                 assert_error(self.client.receive().unwrap(), "killed by user");
             }
             StallCause::HungSync => release(self.leader),
