@@ -90,15 +90,15 @@ fn a_long_pipeline_of_a_closed_connection_holds_up_no_other_key() {
 }
 
 #[test]
-fn a_timeout_withdraws_only_the_first_of_pipelined_pops() {
+fn a_pop_whose_job_is_there_on_arrival_does_not_time_out() {
     let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
     let nodes = members(temp.path(), 2, PATIENT);
     for node in &nodes {
         node.client().asks("RPUSH q job", "1");
         let stall = Stall::begin(StallCause::Script, &nodes);
-        let mut worker = waiting(node, &["BLPOP q 0.1", "BLPOP q 0", "DEL q"]);
-        worker.hears("*nil");
+        let mut worker = waiting(node, &["BLPOP q 0.1", "DEL q"]);
+        pause("longer than the timeout", Duration::from_millis(700));
         stall.end();
         worker.hears("[q job]; 0");
     }

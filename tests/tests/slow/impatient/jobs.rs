@@ -130,7 +130,18 @@ fn a_close_withdraws_a_pop_from_the_leaders_queue() {
 
 #[test]
 fn a_timeout_withdraws_a_pop_from_the_leaders_queue() {
-    pop_behind_a_script("BRPOP q 0.5", |_, mut worker| worker.hears("*nil"));
+    with_members(2, PATIENT, |nodes| {
+        let follower = &nodes[1];
+        let mut worker = blocked(follower, "BRPOP q 5");
+        // The pause keeps the pop back until the script runs.
+        follower.client().asks("CLIENT PAUSE 600000 WRITE", "OK");
+        nodes[0].client().asks("LPUSH q job", "1");
+        let stall = Stall::begin(StallCause::Script, nodes);
+        follower.client().asks("CLIENT UNPAUSE", "OK");
+        worker.hears("*nil");
+        stall.end();
+        assert_eq!(queued_jobs(follower), ["job"]);
+    });
 }
 
 /// All other members are frozen until member `n` has ended the workers' connections.

@@ -1,4 +1,7 @@
 //! Executes a blocking command: a first step on this connection, then a wait for the dispatcher.
+//!
+//! The timeout ends only that wait. A null reply says that the keys were empty, so it would not be
+//! linearizable for a pop whose element has been there since its arrival.
 
 use std::future::{pending, poll_fn};
 use std::pin::pin;
@@ -12,7 +15,6 @@ use kvd_core::command::session::effect::Unblocked;
 use kvd_core::resp::Reply;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::answers::Executed;
 use super::redirect::refusals;
 use crate::admission::{Cancellation, WorkClass};
 use crate::env;
@@ -31,9 +33,6 @@ use crate::server::replies::HeldReply;
 use crate::server::request::{Args, Request};
 use crate::server::session::Session;
 use crate::server::shared::Shared;
-
-/// However short its timeout, a pop gets this long to reach the log if its element is there on arrival.
-const FIRST_ATTEMPT_TIME_MIN: Duration = Duration::from_millis(500);
 
 /// Executes a blocking step, and sends its reply.
 pub(super) async fn execute(
@@ -164,33 +163,26 @@ async fn serve(
         socket
             .unless_given_up(ticket.yield_to_older(&waiter), ARRIVAL_GRACE)
             .await?;
-        let time_left = waiter
-            .command
-            .timeout
-            .map(|timeout| timeout.saturating_sub(arrived.elapsed()));
-        let proposal = pin!(
-            shared
-                .writer
-                .submit(&session.entry, waiter.attempt(&args, None), 1)
-        );
-        let (proposed, withdrawal) =
-            first_attempt(socket, &waiter.withdrawal, time_left, proposal).await;
+        let batch = waiter.attempt(&args, None);
+        let proposal = pin!(shared.writer.submit(&session.entry, batch, 1));
+        let (proposed, has_left) = first_attempt(socket, &waiter.withdrawal, proposal).await;
         let is_delayed =
             matches!(&proposed, Proposed::Failed(error) if error.only_delays_attempt());
-        if !is_delayed && let Some(served) = unless_empty(proposed.into()) {
-            return Some(served);
+        let patience = session.settings().hold + session.settings().write_timeout;
+        if is_delayed && has_left {
+            return None;
         }
-        match withdrawal {
-            Some(Withdrawal::Gone) => return None,
-            None if is_delayed && time_left != Some(Duration::ZERO) => {
-                socket
-                    .unless_gone(sleep(RETRY_AFTER), Duration::ZERO)
-                    .await?;
-                command = waiter.command.clone();
+        if !is_delayed || started.elapsed() >= patience {
+            match unless_empty(proposed.into()) {
+                Some(served) => return Some(served),
+                None if has_left => return None,
+                None => break waiter,
             }
-            // After a timeout, the wait ends at once.
-            Some(Withdrawal::TimedOut) | None => break waiter,
         }
+        socket
+            .unless_gone(sleep(RETRY_AFTER), Duration::ZERO)
+            .await?;
+        command = waiter.command.clone();
     };
     if output.socket().is_half_closed() {
         return None;
@@ -246,62 +238,40 @@ pub(super) async fn is_worth_trying(
     matches!(seen, Some(Ok(Ok((_, Step::Attempt(_))))))
 }
 
-/// Completes a `proposal` that begins with a blocking `pop`. If the pop times out before its append, only
-/// that step is answered.
-pub(super) async fn unless_withdrawn(
+/// Completes a `proposal` that begins with a blocking pop, unless the client leaves before its append.
+pub(super) async fn unless_withdrawn<T>(
     socket: &mut Socket,
     client: &Cancellation,
-    pop: &Request,
-    proposal: impl Future<Output = Result<Option<Executed>, BatchError>> + Unpin,
-) -> Result<Result<Option<Executed>, BatchError>, Disconnected> {
-    let time_left = pop.blocking().and_then(|command| command.timeout);
-    let (proposed, withdrawal) = first_attempt(socket, client, time_left, proposal).await;
-    if withdrawal.is_some() {
+    proposal: impl Future<Output = Result<T, BatchError>> + Unpin,
+) -> Result<Result<T, BatchError>, Disconnected> {
+    let (proposed, has_left) = first_attempt(socket, client, proposal).await;
+    if has_left {
+        if proposed
+            .as_ref()
+            .is_err_and(BatchError::only_delays_attempt)
+        {
+            return Err(Disconnected);
+        }
         client.restore();
     }
-    let is_delayed = proposed
-        .as_ref()
-        .is_err_and(BatchError::only_delays_attempt);
-    match withdrawal {
-        Some(Withdrawal::Gone) if is_delayed => Err(Disconnected),
-        Some(Withdrawal::TimedOut) if is_delayed => Ok(Ok(Some(Executed {
-            steps: 1,
-            replies: vec![Reply::NullArray],
-            claim: None,
-        }))),
-        _ => Ok(proposed),
-    }
+    Ok(proposed)
 }
 
-/// Why a connection has tried to take its pop back.
-enum Withdrawal {
-    Gone,
-    TimedOut,
-}
-
-/// Completes the `proposal` of a pop, and cancels `attempt` if its client leaves or times out. A pop
-/// that is in the log by then keeps its outcome, since the client may still read it.
+/// Completes the `proposal` of a pop, and returns whether its client has left meanwhile. That cancels
+/// `attempt`. A pop that is in the log by then keeps its outcome, since the client may still read it.
 async fn first_attempt<T>(
     socket: &mut Socket,
     attempt: &Cancellation,
-    time_left: Option<Duration>,
     mut proposal: impl Future<Output = T> + Unpin,
-) -> (T, Option<Withdrawal>) {
-    let in_time = async {
-        match time_left {
-            Some(time) => timeout(time.max(FIRST_ATTEMPT_TIME_MIN), &mut proposal)
-                .await
-                .ok(),
-            None => Some((&mut proposal).await),
-        }
-    };
-    let withdrawal = match socket.unless_given_up(in_time, HALF_CLOSE_GRACE).await {
-        Some(Some(proposed)) => return (proposed, None),
-        Some(None) => Withdrawal::TimedOut,
-        None => Withdrawal::Gone,
-    };
+) -> (T, bool) {
+    if let Some(proposed) = socket
+        .unless_given_up(&mut proposal, HALF_CLOSE_GRACE)
+        .await
+    {
+        return (proposed, false);
+    }
     attempt.cancel();
-    (socket.watching(proposal).await, Some(withdrawal))
+    (socket.watching(proposal).await, true)
 }
 
 fn is_quick(request: &Request) -> bool {
@@ -330,8 +300,8 @@ async fn store_timeout(
             .ticket(WorkClass::of_bytes(batch.bytes()), batch.bytes()),
     );
     let proposal = pin!(shared.writer.submit(&session.entry, batch, 1));
-    match first_attempt(socket, &session.entry.cancellation, None, proposal).await {
-        (Proposed::Failed(_), Some(_)) => None,
+    match first_attempt(socket, &session.entry.cancellation, proposal).await {
+        (Proposed::Failed(_), true) => None,
         (proposed, _) => Some(proposed.into()),
     }
 }

@@ -266,8 +266,8 @@ async fn run(
             let proposal = pin!(proposer.propose(session, steps, is_heavy, socket.memory.waited()));
             let proposal = pin!(unless_paused(&shared.clients, &client, proposal));
             let proposed = match is_bulk.then(|| shared.admission.try_read_ahead()).flatten() {
-                _ if let Some(pop) = steps[0].attempt() => {
-                    Box::pin(blocking::unless_withdrawn(socket, &client, pop, proposal)).await?
+                _ if steps[0].attempt().is_some() => {
+                    Box::pin(blocking::unless_withdrawn(socket, &client, proposal)).await?
                 }
                 Some(_grant) => Box::pin(socket.reading_ahead(proposal)).await,
                 None => socket.watching(proposal).await,
