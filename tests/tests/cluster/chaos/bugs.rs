@@ -3,6 +3,7 @@
 use std::sync::Mutex;
 use std::time::Duration;
 
+use kvd::resp::Reply;
 use kvd_tests::{Node, pause, shared, until};
 
 use super::clients::{Plant, Shared};
@@ -78,6 +79,16 @@ fn the_checker_detects_ignored_syncs_after_a_power_loss() {
         cluster.nodes[n].set_env("KVD_POWER_LIE", Some("1"));
     }
     cluster.settle();
+    // Of less unsynced data, a power loss keeps random sectors. A member could then remember a commit
+    // that the others have lost, and would exit.
+    let filler = "x".repeat(20_000);
+    for node in &cluster.nodes {
+        until("the member has the filler", || {
+            let stored = node.client().try_call(&["SET", "filler", &filler]);
+            let seen = node.client().try_call(&["EXISTS", "filler"]);
+            matches!((stored, seen), (Ok(Reply::Ok), Ok(Reply::Int(1))))
+        });
+    }
     work(&shared, 1, || {
         pause(
             "writes accumulate before the power loss",
