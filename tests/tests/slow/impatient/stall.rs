@@ -78,7 +78,7 @@ impl<'n> Stall<'n> {
         match self.cause {
             StallCause::Script => {
                 until("the script is killed", || {
-                    self.leader.client().run("SCRIPT KILL") == Reply::Ok
+                    self.leader.client().call(&["SCRIPT", "KILL"]) == Reply::Ok
                 });
                 assert_error(self.client.receive().unwrap(), "killed by user");
             }
