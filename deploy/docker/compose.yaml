@@ -8,7 +8,7 @@ x-node: &node
   environment:
     KVD_ADDR: 0.0.0.0:6379
     KVD_HTTP_ADDR: 0.0.0.0:8379
-    KVD_LOCAL_STOP_GRANT: "yes"
+    KVD_LOCAL_STOP_GRANT: 1
     KVD_RAFT_ADDR: 0.0.0.0:19000
     KVD_INITIAL_MEMBERS: kvd-0=kvd-0:19000,kvd-1=kvd-1:19000,kvd-2=kvd-2:19000
     KVD_CLUSTER_SECRET_FILE: /run/secrets/cluster-secret
