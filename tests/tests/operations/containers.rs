@@ -256,9 +256,9 @@ fn the_pods_form_a_cluster_spool_an_import_and_keep_their_quorum() {
     host.done(0, &["export", "/var/tmp/dump.rdb"]);
     host.done(0, &["import", "/var/tmp/dump.rdb"]);
 
-    let hook = list(values(&manifest, "command: ").next().unwrap())[2].split(' ');
+    let hook = values(&manifest, "timeout ").next().unwrap().split(' ');
     let hook = hook.skip_while(|word| *word != "kvd");
-    let hook: Vec<_> = hook.take_while(|word| *word != "&&").collect();
+    let hook: Vec<_> = hook.take_while(|word| *word != "||").collect();
     until("all three vote", || {
         let status = host.exec(0, &["status"]).stdout;
         String::from_utf8_lossy(&status).matches("follower").count() == 2
