@@ -53,6 +53,9 @@ pub const CHUNK_BYTES: usize = 64 << 10;
 /// The chunks that a link buffers in each direction.
 const CHUNKS_IN_FLIGHT: usize = 32;
 
+/// What follows a lost chunk, such as the close, arrives this much later than that chunk.
+const RETRANSMISSION_TIME: Duration = Duration::from_millis(200);
+
 /// The loopback address that identifies the node with this Raft port, for `preload/source.c`.
 pub fn source_address(port: u16) -> IpAddr {
     let [high, low] = port.to_be_bytes();
@@ -187,6 +190,7 @@ impl Wires {
                 }
             });
             for (number, (trouble, at, chunk)) in (1_u32..).zip(arrived) {
+                let mut was_lost = false;
                 match trouble {
                     Some(Trouble::Latency(delay)) => {
                         std::thread::sleep(delay.saturating_sub(at.elapsed()))
@@ -194,6 +198,7 @@ impl Wires {
                     Some(Trouble::Lossy(of)) if number.is_multiple_of(of) => break,
                     Some(Trouble::ClosedPort) if is_dialer => break,
                     Some(Trouble::LosesFrom(size)) if chunk.len() >= size => {
+                        was_lost = true;
                         let troubles = self.troubles.lock().unwrap();
                         drop(
                             self.changed.wait_while(troubles, |now| {
@@ -207,6 +212,9 @@ impl Wires {
                 std::thread::sleep(latency.saturating_sub(at.elapsed()));
                 if sink.write_all(&chunk).is_err() {
                     break;
+                }
+                if was_lost {
+                    std::thread::sleep(RETRANSMISSION_TIME);
                 }
             }
             // Either end may have gone already.

@@ -140,6 +140,8 @@ fn a_write_on_an_abandoned_link_does_not_follow_a_later_one() {
         follower,
         &[&format!("SET k {}", "x".repeat(HELD_BYTES))],
     ));
+    // A first try on the abandoned link would arrive last, and hide the fault.
+    answered(follower, "SET relinked 1");
     answered(follower, "SET k newer");
     wired.wires.heal();
     pause("the held request arrives", Duration::from_millis(500));
