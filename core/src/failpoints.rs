@@ -61,6 +61,10 @@ mod points {
         "unheld_barrier",
         // Scripts take effect although an entry that they were computed on did not.
         "stale_scripts",
+        // A blocking pop stays in the queue after its client has left.
+        "kept_pop",
+        // A write does not wait for the earlier writes of closed connections.
+        "passed_write",
         // The target of a move serves its slots before the source has decided.
         "served_undecided",
         // The source of a move accepts writes to slots that it has frozen.

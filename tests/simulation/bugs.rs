@@ -39,7 +39,7 @@ pub(crate) enum Rarity {
 }
 
 /// Every bug, by name.
-pub(crate) const ALL: [(&str, Plant, Rarity); 14] = [
+pub(crate) const ALL: [(&str, Plant, Rarity); 16] = [
     ("early-sync", Plant::EarlySync, Rarity::Common),
     ("early-vote", Plant::EarlyVote, Rarity::Common),
     ("forgotten-vote", Plant::ForgottenVote, Rarity::Common),
@@ -74,6 +74,12 @@ pub(crate) const ALL: [(&str, Plant, Rarity); 14] = [
         Plant::Within("written_frozen"),
         Rarity::Common,
     ),
+    ("kept-pop", Plant::Within("kept_pop"), Rarity::Common),
+    (
+        "passed-write",
+        Plant::Within("passed_write"),
+        Rarity::Common,
+    ),
 ];
 
 impl Plant {
@@ -82,6 +88,7 @@ impl Plant {
         match self {
             Plant::Within("stale_scripts") => Scenario::Scripts,
             Plant::Within("served_undecided" | "written_frozen") => Scenario::ShardHistories,
+            Plant::Within("kept_pop" | "passed_write") => Scenario::Impatient,
             _ => Scenario::RandomFaults,
         }
     }

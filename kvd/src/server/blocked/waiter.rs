@@ -9,6 +9,7 @@ use derive_new::new;
 use kvd_core::command::data::blocking::Blocking;
 use kvd_core::command::data::wait_queue::Queue;
 use kvd_core::keyspace::{Db, SlotUse};
+use kvd_core::planted;
 use kvd_core::resp::Reply;
 use tokio::sync::watch;
 
@@ -170,7 +171,7 @@ impl Waiter {
         batch.ticket = Some(Ticket::new(
             WorkClass::of_bytes(bytes),
             bytes,
-            Some(self.withdrawal.clone()),
+            (!planted!("kept_pop")).then(|| self.withdrawal.clone()),
         ));
         batch
     }

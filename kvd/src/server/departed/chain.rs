@@ -3,14 +3,23 @@
 //! As separate batches, writes to one key would need a commit each, because apply may defer a batch
 //! and execute the next. It cuts a single batch only between steps, so that keeps their order.
 
+use std::pin::pin;
 use std::sync::Arc;
+use std::time::Duration;
 
+use futures_util::StreamExt as _;
+use futures_util::stream::FuturesUnordered;
 use kvd_core::command;
+use kvd_core::keyspace::Db;
+use kvd_core::level::{DOCUMENTS_LEVEL, STEPS_LEVEL};
+use kvd_core::resp::Reply;
 
 use super::{HeldWrite, Turn};
+use crate::access::Caller;
 use crate::admission::limits::LARGE_BYTES;
 use crate::admission::{Cancellation, Ticket, WorkClass};
 use crate::push::ScriptReads;
+use crate::raft::apply::scripts::rehearsal::has_scripts;
 use crate::raft::entry::{Group, GroupBuilder, Rule};
 use crate::raft::steps::{StepMark, StepMarks};
 use crate::server::host::Host;
@@ -19,85 +28,213 @@ use crate::server::proposed::{BatchError, Extent, Proposed};
 /// As many as a connection's own batch has.
 const COMMANDS_MAX: usize = 1024;
 
-/// Held writes in their order.
-#[derive(Default)]
-pub(super) struct Chain {
-    writes: Vec<HeldWrite>,
-    commands: usize,
-    bytes: usize,
+/// A chain without step marks should take no longer. Its scripts share one time limit.
+const UNMARKED_TIME_MAX: Duration = Duration::from_secs(1);
+const UNMARKED_WRITES_MIN: usize = 4;
+const UNMARKED_WRITES_MAX: usize = 128;
+
+/// The most writes in a chain below [`STEPS_LEVEL`], where nothing cuts a batch that takes long.
+#[derive(Clone, Copy)]
+pub(super) struct UnmarkedLimit(usize);
+
+impl Default for UnmarkedLimit {
+    fn default() -> Self {
+        UnmarkedLimit(UNMARKED_WRITES_MIN)
+    }
 }
 
-/// Whether a batch means the same as a part of a longer one, and leaves the database selected.
-pub(super) fn is_chainable(group: &Group) -> bool {
-    if group.is_attempt
-        || group.is_heavy
-        || group.author.is_some()
-        || group.has_preconditions()
-        || group.len() > COMMANDS_MAX
-    {
-        return false;
+impl UnmarkedLimit {
+    /// Adapts to a chain of `writes` that has taken `time`.
+    pub(super) fn record(&mut self, writes: usize, time: Duration) {
+        let limit = if time <= UNMARKED_TIME_MAX {
+            self.0.max(2 * writes)
+        } else {
+            writes / 2
+        };
+        self.0 = limit.clamp(UNMARKED_WRITES_MIN, UNMARKED_WRITES_MAX);
     }
-    let mut commands = group.commands();
-    let mut args = Vec::new();
-    while let Ok(true) = commands.next_into(&mut args) {
-        if command::lookup(&args).is_ok_and(|spec| spec.is(command::Role::Select)) {
-            return false;
+}
+
+/// What a chain has to know about the commands of a batch.
+#[derive(Clone, Copy)]
+pub(super) struct Chainable {
+    has_scripts: bool,
+    has_select: bool,
+}
+
+impl Chainable {
+    /// `None` unless the batch means the same as a part of a longer one.
+    pub(super) fn of(group: &Group) -> Option<Self> {
+        if group.is_attempt
+            || group.is_heavy
+            || group.author.is_some()
+            || group.has_preconditions()
+            || group.len() > COMMANDS_MAX
+        {
+            return None;
         }
+        let mut has_select = false;
+        let mut commands = group.commands();
+        let mut args = Vec::new();
+        while let Ok(true) = commands.next_into(&mut args) {
+            has_select |= command::lookup(&args).is_ok_and(|spec| spec.is(command::Role::Select));
+        }
+        Some(Chainable {
+            has_scripts: has_scripts([group]),
+            has_select,
+        })
     }
-    true
+}
+
+struct Link {
+    write: HeldWrite,
+    /// The chain puts a SELECT before its commands.
+    needs_select: bool,
+}
+
+/// Held writes in their order.
+pub(super) struct Chain {
+    level: u16,
+    unmarked_limit: UnmarkedLimit,
+    links: Vec<Link>,
+    commands: usize,
+    bytes: usize,
+    /// The database after the last write, if that is known.
+    selected: Option<Db>,
+    has_scripts: bool,
+    /// That of the first script. All others have the same user.
+    caller: Option<Arc<Caller>>,
 }
 
 impl Chain {
-    pub(super) fn is_empty(&self) -> bool {
-        self.writes.is_empty()
+    pub(super) fn new(level: u16, unmarked_limit: UnmarkedLimit) -> Self {
+        Chain {
+            level,
+            unmarked_limit,
+            links: Vec::new(),
+            commands: 0,
+            bytes: 0,
+            selected: None,
+            has_scripts: false,
+            caller: None,
+        }
     }
 
-    pub(super) fn has_room_for(&self, group: &Group) -> bool {
-        self.writes.first().is_none_or(|first| {
-            first.group.db == group.db
-                && first.group.grant == group.grant
-                && self.commands + group.len() <= COMMANDS_MAX
-                && self.bytes + group.bytes() < LARGE_BYTES
-        })
+    pub(super) fn len(&self) -> usize {
+        self.links.len()
     }
 
-    pub(super) fn push(&mut self, write: HeldWrite) {
-        self.commands += write.group.len();
-        self.bytes += write.group.bytes();
-        self.writes.push(write);
+    pub(super) fn admits(&self, group: &Group, traits: Chainable) -> bool {
+        let Some(first) = self.links.first() else {
+            return true;
+        };
+        let user = |caller: &Option<Arc<Caller>>| caller.as_ref().map(|caller| caller.user.clone());
+        if self.has_scripts && traits.has_scripts && user(&self.caller) != user(&group.caller) {
+            return false;
+        }
+        let needs_marks = group.steps.is_some()
+            || first.write.group.steps.is_some()
+            || self.len() >= self.unmarked_limit.0;
+        (self.level >= STEPS_LEVEL || !needs_marks)
+            && first.write.group.grant == group.grant
+            && self.commands + group.len() <= COMMANDS_MAX
+            && self.bytes + group.bytes() < LARGE_BYTES
+    }
+
+    pub(super) fn push(&mut self, write: HeldWrite, traits: Chainable) {
+        let group = &write.group;
+        let needs_select = !self.links.is_empty() && self.selected != Some(group.db);
+        self.selected = (!traits.has_select).then_some(group.db);
+        if traits.has_scripts && !self.has_scripts {
+            self.has_scripts = true;
+            self.caller = group.caller.clone();
+        }
+        self.commands += group.len() + usize::from(needs_select);
+        self.bytes += group.bytes();
+        self.links.push(Link {
+            write,
+            needs_select,
+        });
     }
 
     /// Gives the writes their outcomes. Returns those that were not executed, and must be held again.
     pub(super) async fn propose(mut self, host: &dyn Host) -> Vec<HeldWrite> {
-        if self.writes.len() == 1 {
-            self.writes.remove(0).release();
+        if self.links.len() == 1 {
+            self.links.remove(0).write.release();
             return Vec::new();
         }
-        let (index, extent, replies) = match host.propose(self.encode()).await {
+        let clients = Arc::<Cancellation>::default();
+        clients.close();
+        let mut batch = self.encode();
+        batch.ticket = Some(Ticket::new(
+            WorkClass::Short,
+            batch.bytes(),
+            Some(clients.clone()),
+        ));
+        let mut proposal = pin!(host.propose(batch));
+        let (proposed, was_withdrawn) = tokio::select! {
+            biased;
+            proposed = &mut proposal => (proposed, false),
+            () = self.until_one_is_cancelled() => {
+                clients.cancel();
+                (proposal.await, true)
+            }
+        };
+        match proposed {
             Proposed::Executed {
                 index,
                 extent,
                 replies,
                 ..
-            } => (index, extent, replies),
+            } => self.answer(index, extent, replies),
             Proposed::Failed(BatchError::Other(error)) => {
-                for write in self.writes {
-                    write.fail(BatchError::Other(error.clone()));
+                for link in self.links {
+                    link.write.fail(BatchError::Other(error.clone()));
                 }
-                return Vec::new();
+                Vec::new()
             }
-            // Nothing was executed, and the cause may concern only one of the writes.
             Proposed::Failed(_) | Proposed::Skipped { .. } => {
-                for write in &mut self.writes {
-                    write.may_chain = false;
+                let mut writes: Vec<_> = self.links.into_iter().map(|link| link.write).collect();
+                if !was_withdrawn {
+                    // Nothing was executed, and the cause may concern only one of the writes.
+                    for write in &mut writes {
+                        write.chainable = None;
+                    }
                 }
-                return self.writes;
+                writes
             }
-        };
+        }
+    }
+
+    async fn until_one_is_cancelled(&self) {
+        let mut cancellations = FuturesUnordered::new();
+        for link in &self.links {
+            cancellations.extend(
+                link.write
+                    .ticket
+                    .cancellation
+                    .as_deref()
+                    .map(Cancellation::cancelled),
+            );
+        }
+        if cancellations.next().await.is_none() {
+            std::future::pending::<()>().await;
+        }
+    }
+
+    /// Returns the writes behind the cut.
+    fn answer(self, index: u64, extent: Extent, replies: Vec<Reply>) -> Vec<HeldWrite> {
         let mut replies = replies.into_iter();
         let mut cut = Some(extent);
         let mut unexecuted = Vec::new();
-        for write in self.writes {
+        for Link {
+            write,
+            needs_select,
+        } in self.links
+        {
+            if needs_select {
+                replies.next();
+            }
             let own: Vec<_> = replies.by_ref().take(write.group.len()).collect();
             let extent = if own.len() == write.group.len() || cut == Some(Extent::Whole) {
                 Some(Extent::Whole)
@@ -122,26 +259,41 @@ impl Chain {
         let mut builder = GroupBuilder::new(Rule::Each);
         let mut marks = Vec::with_capacity(self.commands);
         let mut args = Vec::new();
-        for HeldWrite { group, .. } in &self.writes {
-            let mut commands = group.commands();
-            while commands
-                .next_into(&mut args)
-                .expect("this node has encoded it")
-            {
-                builder.command(&args);
+        for Link {
+            write,
+            needs_select,
+        } in &self.links
+        {
+            let group = &write.group;
+            if *needs_select {
+                builder.command(&["SELECT", &group.db.to_string()]);
             }
-            marks.extend((0..group.len()).map(|position| match &group.steps {
-                Some(steps) => steps.at(position),
-                None if position == 0 || group.is_divisible() => StepMark::Begins,
-                None => StepMark::Continues,
-            }));
+            let mut commands = group.commands();
+            for position in 0..group.len() {
+                commands
+                    .next_into(&mut args)
+                    .expect("this node has encoded it");
+                builder.command(&args);
+                marks.push(match &group.steps {
+                    Some(steps) => steps.at(position),
+                    None if position == 0 || group.is_divisible() => StepMark::Begins,
+                    None => StepMark::Continues,
+                });
+                // A SELECT is in the step of the command that needs it.
+                marks.resize(builder.len(), StepMark::Continues);
+            }
         }
-        let mut batch = self.writes[0].group.with_commands(builder);
-        batch.set_divisible();
-        batch.steps = Some(StepMarks::new(&marks, None));
-        let clients = Arc::<Cancellation>::default();
-        clients.close();
-        batch.ticket = Some(Ticket::new(WorkClass::Short, batch.bytes(), Some(clients)));
+        let first = &self.links[0].write.group;
+        let mut batch = builder.finish();
+        batch.db = first.db;
+        batch.grant = first.grant;
+        batch.caller = self.caller.clone();
+        if self.level >= STEPS_LEVEL {
+            batch.steps = Some(StepMarks::new(&marks, None));
+            batch.set_divisible();
+        } else if self.level >= DOCUMENTS_LEVEL && !marks.contains(&StepMark::Continues) {
+            batch.set_divisible();
+        }
         batch
     }
 }

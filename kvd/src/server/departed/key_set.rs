@@ -78,10 +78,6 @@ impl KeySet {
     pub(crate) fn is_empty(&self) -> bool {
         !self.is_all && self.hashes.is_empty()
     }
-
-    pub(super) fn is_all(&self) -> bool {
-        self.is_all
-    }
 }
 
 /// Several [`KeySet`]s together, ready for look-ups.

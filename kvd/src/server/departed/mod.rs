@@ -21,14 +21,14 @@ use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
 use derive_new::new;
-use kvd_core::level::STEPS_LEVEL;
 use kvd_core::lock::Locked as _;
+use kvd_core::planted;
 use kvd_core::resp::Reply;
 use tokio::runtime::Handle;
 use tokio::sync::{Notify, oneshot};
 use tokio::time::{Instant, sleep, sleep_until};
 
-use self::chain::{Chain, is_chainable};
+use self::chain::{Chain, Chainable, UnmarkedLimit};
 use self::hangups::Hangups;
 pub(super) use self::key_set::KeySet;
 use self::key_set::KeyUnion;
@@ -94,6 +94,8 @@ struct Departures {
     #[new(default)]
     dropped: Option<(u64, String)>,
     #[new(default)]
+    unmarked_limit: UnmarkedLimit,
+    #[new(default)]
     has_task: bool,
 }
 
@@ -103,7 +105,7 @@ struct HeldWrite {
     keys: KeySet,
     group: Group,
     ticket: Ticket,
-    may_chain: bool,
+    chainable: Option<Chainable>,
     turn: oneshot::Sender<Turn>,
 }
 
@@ -200,7 +202,7 @@ impl DepartedClients {
 
     /// Whether a closed connection has not ended yet.
     pub(super) fn any(&self) -> bool {
-        self.any.load(SeqCst)
+        self.any.load(SeqCst) && !planted!("passed_write")
     }
 
     /// Waits until `group` may be proposed. It has `count` of the writes of its client's batch.
@@ -224,11 +226,7 @@ impl DepartedClients {
         };
         let mut wanted = KeyUnion::default();
         wanted.add(&keys);
-        // A script may take any time, and a chain cannot be dropped in part.
-        let may_chain = is_whole
-            && !keys.is_all()
-            && self.host.feature_level() >= STEPS_LEVEL
-            && is_chainable(&group);
+        let chainable = is_whole.then(|| Chainable::of(&group)).flatten();
         let ticket = group
             .ticket
             .clone()
@@ -250,7 +248,7 @@ impl DepartedClients {
                     keys,
                     group,
                     ticket,
-                    may_chain,
+                    chainable,
                     turn,
                 },
             );
@@ -346,6 +344,7 @@ impl DepartedClients {
                 // Many connections end together, and one pass is enough for them.
                 () = self.changed.notified() => tokio::task::yield_now().await,
             }
+            let level = self.host.feature_level();
             let state = &mut *self.state.locked();
             for (_, write) in state.held.extract_if(.., |_, write| {
                 write.ticket.is_cancelled() || write.turn.is_closed()
@@ -355,8 +354,9 @@ impl DepartedClients {
                 write.fail(BatchError::Overloaded);
             }
             if !state.held.is_empty() {
-                let chain = order::release(state.by_client.values_mut(), &mut state.held);
-                if !chain.is_empty() {
+                let mut chain = Chain::new(level, state.unmarked_limit);
+                order::release(state.by_client.values_mut(), &mut state.held, &mut chain);
+                if chain.len() > 0 {
                     env::spawn(self.clone().propose(chain));
                 }
             }
@@ -364,9 +364,14 @@ impl DepartedClients {
     }
 
     async fn propose(self: Arc<Self>, chain: Chain) {
+        let writes = chain.len();
+        let began = Instant::now();
         let unexecuted = chain.propose(&*self.host).await;
-        self.state
-            .locked()
+        let mut state = self.state.locked();
+        state
+            .unmarked_limit
+            .record(writes - unexecuted.len(), began.elapsed());
+        state
             .held
             .extend(unexecuted.into_iter().map(|write| (write.place, write)));
         self.changed.notify_one();
@@ -428,6 +433,9 @@ impl DepartedClients {
             tracing::warn!(batches, %error, "dropped the writes of closed connections");
         }
         state.has_task = !state.by_client.is_empty() || !state.held.is_empty();
+        if !state.has_task {
+            state.unmarked_limit = UnmarkedLimit::default();
+        }
         !state.has_task
     }
 }

@@ -79,12 +79,13 @@ struct Claim {
     rest: KeySet,
 }
 
-/// Releases the `held` writes that no earlier write of a closed connection overlaps. Returns those
-/// that may be proposed as one pipeline.
+/// Releases the `held` writes that no earlier write of a closed connection overlaps. Moves those
+/// that may be proposed as one pipeline to `chain`.
 pub(super) fn release<'d>(
     departures: impl Iterator<Item = &'d mut Departure>,
     held: &mut BTreeMap<u64, HeldWrite>,
-) -> Chain {
+    chain: &mut Chain,
+) {
     let mut claims: BTreeMap<u64, Claim> = held
         .keys()
         .map(|place| (*place, Claim::default()))
@@ -100,19 +101,20 @@ pub(super) fn release<'d>(
             claims.entry(departure.place).or_default().rest = writes.rest.clone();
         }
     }
-    let mut chain = Chain::default();
     let mut chained = KeyUnion::default();
     let mut unchained = KeyUnion::default();
     for (place, claim) in claims {
         let mut is_chained = false;
         if let Some(write) = held.remove(&place) {
             // An open connection claims nothing, and must stay able to take its batch back.
-            let may_chain = write.may_chain && !claim.batch.is_empty();
+            let chainable = write.chainable.filter(|_| !claim.batch.is_empty());
             if unchained.overlaps(&write.keys) {
                 held.insert(place, write);
-            } else if may_chain && chain.has_room_for(&write.group) {
+            } else if let Some(traits) = chainable
+                && chain.admits(&write.group, traits)
+            {
                 is_chained = true;
-                chain.push(write);
+                chain.push(write, traits);
             } else if chained.overlaps(&write.keys) {
                 held.insert(place, write);
             } else {
@@ -126,5 +128,4 @@ pub(super) fn release<'d>(
         }
         unchained.add(&claim.rest);
     }
-    chain
 }

@@ -3,13 +3,16 @@
 use std::net::Shutdown;
 use std::time::Duration;
 
+use kvd::resp::Reply;
 use kvd_tests::proxy::Trouble;
 use kvd_tests::{Client, Node, pause, shared};
 
-use super::stall::{PATIENT, Stall, StallCause, answered, members, waiting};
+use super::stall::{PATIENT, Stall, StallCause, answered, members, send, until_read, waiting};
 use crate::cluster::hazards::proxied::Wired;
 use crate::dialogue::{Dialogue as _, shown};
 use crate::slow::delays::delay;
+
+const INCR_SCRIPT: &str = "EVAL return(redis.call('INCR','n')) 0";
 
 fn half_closed(node: &Node, commands: &[&str]) -> Client {
     let client = waiting(node, commands);
@@ -19,10 +22,21 @@ fn half_closed(node: &Node, commands: &[&str]) -> Client {
 
 #[test]
 fn writes_to_one_key_share_commits_and_keep_their_order_and_replies() {
+    share_commits(PATIENT);
+}
+
+#[test]
+fn writes_to_one_key_share_commits_without_step_marks_too() {
+    for level in ["--max-feature-level=9", "--max-feature-level=11"] {
+        share_commits(&[PATIENT, &[level]].concat());
+    }
+}
+
+fn share_commits(flags: &[&str]) {
     const CLIENTS: usize = 60;
     let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
-    let nodes = members(temp.path(), 2, PATIENT);
+    let nodes = members(temp.path(), 2, flags);
     nodes[0]
         .client()
         .run(&format!("SET big {}", "x".repeat(1_000_000)));
@@ -38,6 +52,7 @@ fn writes_to_one_key_share_commits_and_keep_their_order_and_replies() {
             format!("OK; QUEUED; QUEUED; [{n} {n}]"),
         ),
         11 => (vec!["INCR n", "SELECT 1", "DEL n"], format!("{n}; OK; 0")),
+        _ if n.is_multiple_of(2) => (vec![INCR_SCRIPT], n.to_string()),
         _ => (vec!["INCR n"], n.to_string()),
     };
     for node in &nodes {
@@ -50,6 +65,48 @@ fn writes_to_one_key_share_commits_and_keep_their_order_and_replies() {
         stall.end();
         for (n, mut client) in (1..).zip(clients) {
             client.hears(&requests(n).1);
+        }
+        let entries = nodes[0].info_number("raft_proposed_entries") - before;
+        assert!(entries < CLIENTS as u64 * 2 / 3, "{entries}");
+    }
+}
+
+#[test]
+fn scripts_that_share_a_commit_keep_their_database_and_their_user() {
+    const CLIENTS: usize = 60;
+    const USERS: [&str; 3] = ["default", "reader", "writer"];
+    let _shared = shared();
+    let temp = tempfile::tempdir().unwrap();
+    let nodes = members(temp.path(), 2, PATIENT);
+    let mut admin = nodes[0].client();
+    admin.asks("ACL SETUSER reader on nopass ~* +@all -incr", "OK");
+    admin.asks("ACL SETUSER writer on nopass ~n +@all", "OK");
+    let user_of = |n: usize| USERS[n / 10 % USERS.len()];
+    for node in &nodes {
+        admin.asks("FLUSHALL", "OK");
+        let mut clients: Vec<Client> = (0..CLIENTS).map(|_| node.client()).collect();
+        for (n, client) in clients.iter_mut().enumerate() {
+            client.asks(
+                &format!("AUTH {} any; SELECT {}", user_of(n), n % 2),
+                "OK; OK",
+            );
+        }
+        let before = nodes[0].info_number("raft_proposed_entries");
+        let stall = Stall::begin(StallCause::Script, &nodes);
+        for client in &mut clients {
+            until_read(node, || send(client, &[INCR_SCRIPT]));
+            client.split_writer().shutdown(Shutdown::Write).unwrap();
+        }
+        stall.end();
+        let mut counters = [0, 0];
+        for (n, client) in clients.iter_mut().enumerate() {
+            let reply = client.receive().unwrap();
+            if user_of(n) == "reader" {
+                assert!(reply.is_error(), "{reply:?}");
+            } else {
+                counters[n % 2] += 1;
+                assert_eq!(reply, Reply::Int(counters[n % 2]));
+            }
         }
         let entries = nodes[0].info_number("raft_proposed_entries") - before;
         assert!(entries < CLIENTS as u64 * 2 / 3, "{entries}");
