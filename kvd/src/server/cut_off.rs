@@ -22,6 +22,9 @@ use crate::routing::Routing;
 /// How often the node's status is checked for a leader.
 const POLL: Duration = Duration::from_millis(50);
 
+/// A new client that only writes and closes has done so after this time, and keeps its writes.
+const CLOSE_TIME: Duration = Duration::from_millis(100);
+
 /// The election timeouts without a quorum after which the node counts as cut off.
 const CUT_OFF_TIMEOUTS: u32 = 4;
 
@@ -85,7 +88,9 @@ impl CutOff {
     async fn ride_out_hang(&self) {
         let sidelined = || self.host.hang().filter(|hang| hang.sidelined);
         if sidelined().is_some_and(|hang| hang.has_blocked_for(self.disconnect_after())) {
-            self.strand_clients(self.clients.last_id(), "this node's disk hangs");
+            let last_early_id = self.clients.last_id();
+            sleep(CLOSE_TIME).await;
+            self.strand_clients(last_early_id, "this node's disk hangs");
             while sidelined().is_some() {
                 sleep(POLL).await;
             }
