@@ -16,7 +16,7 @@ use kvd_core::resp::Reply;
 use tokio::sync::{OwnedSemaphorePermit, oneshot};
 use tokio::time::{Instant, sleep_until};
 
-use super::withdrawal::report_gone_clients;
+use super::withdrawal::watch_forwarded;
 use super::{Job, Outcome};
 use crate::env::{self, BoxFuture, Watched as _};
 use crate::node::core::{AskError, Leadership};
@@ -223,7 +223,7 @@ impl Proposer {
             biased;
             outcomes = &mut asked => outcomes,
             () = next_leader => Vec::new(),
-            never = report_gone_clients(&self.core, &leader, &mut jobs) => match never {},
+            never = watch_forwarded(&self.core, &leader, &mut jobs, &mut applied) => match never {},
         };
         drop(permit);
         let (mut answered, mut late) = (answered.into_iter(), Vec::new());

@@ -2,6 +2,9 @@
 //!
 //! The leader confirms a cancellation only if the batch will stay out of the log. The follower then
 //! answers that batch at once, although the other batches of its request are still waiting.
+//!
+//! A pop that is in the log cannot be taken back, so its reply must not wait for a leader that stalls.
+//! The follower answers it as soon as it has applied the entry itself.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -22,8 +25,10 @@ use crate::admission::Cancellation;
 use crate::admission::limits::WAKE_INTERVAL;
 use crate::node::core::Core;
 use crate::node::messages::{Request, Response};
+use crate::node::types::Written;
 use crate::outcome;
 use crate::raft::NodeId;
+use crate::raft::apply::entries::outcome::AppliedBatch;
 
 /// The most reports on writes that one request has in flight.
 const REPORTS_MAX: usize = 32;
@@ -87,22 +92,49 @@ impl Drop for RegisteredAttempts<'_> {
 }
 
 /// On a follower: reports to the leader when the clients of forwarded batches close or are cancelled.
-pub(super) async fn report_gone_clients(
+/// Answers the pops that this node has `applied`.
+pub(super) async fn watch_forwarded(
     core: &Core,
     leader: &Leader,
     jobs: &mut [Job],
+    applied: &mut [oneshot::Receiver<Written>],
 ) -> Infallible {
-    let (attempts, mut writes): (Vec<_>, Vec<_>) =
-        jobs.iter_mut().partition(|job| job.group.is_attempt);
-    let withdrawals: FuturesUnordered<_> = attempts
-        .into_iter()
-        .map(|job| report_withdrawal(core, leader, job))
-        .collect();
-    let (_, never) = tokio::join!(
-        withdrawals.count(),
-        report_writers(core, leader, &mut writes)
-    );
+    let attempts = FuturesUnordered::new();
+    let mut writes = Vec::new();
+    for (job, applied) in jobs.iter_mut().zip(applied) {
+        if job.group.is_attempt {
+            attempts.push(watch_attempt(core, leader, job, applied));
+        } else {
+            writes.push(job);
+        }
+    }
+    let (_, never) = tokio::join!(attempts.count(), report_writers(core, leader, &mut writes));
     never
+}
+
+async fn watch_attempt(
+    core: &Core,
+    leader: &Leader,
+    job: &mut Job,
+    applied: &mut oneshot::Receiver<Written>,
+) {
+    let written = tokio::select! {
+        biased;
+        written = &mut *applied => written,
+        () = report_withdrawal(core, leader, job) => return,
+    };
+    // A receiver must not be polled after its end.
+    (_, *applied) = oneshot::channel();
+    if let Ok(Written { replies, index }) = written {
+        let batch = AppliedBatch::decode(index, replies, &job.group);
+        finish_early(job, Outcome::Done(batch));
+    }
+}
+
+/// The job keeps its place in the request. With a closed channel it is never proposed again.
+fn finish_early(job: &mut Job, outcome: Outcome) {
+    let (closed, _) = oneshot::channel();
+    drop(std::mem::replace(&mut job.done, closed).send(outcome));
 }
 
 /// Reports without a delay, since the pop would lose its element if it were appended meanwhile.
@@ -156,10 +188,7 @@ async fn report(core: &Core, leader: &Leader, job: &mut Job, is_cancelled: bool)
         .await;
     let is_confirmed = matches!(response, Ok(Response::Reply(_)));
     if is_confirmed && is_cancelled {
-        // The job keeps its place in the request. With a closed channel it is never proposed again.
-        let (closed, _) = oneshot::channel();
-        let done = std::mem::replace(&mut job.done, closed);
-        drop(done.send(Outcome::Rejected(outcome::overloaded())));
+        finish_early(job, Outcome::Rejected(outcome::overloaded()));
     }
     is_confirmed
 }

@@ -3,9 +3,11 @@
 use std::time::Duration;
 
 use kvd::resp::Reply;
+use kvd_tests::proxy::Trouble;
 use kvd_tests::{Client, Node, assert_equal_replicas, pause, rounds, shared, until};
 
 use super::stall::{PATIENT, Stall, StallCause, answered, members, waiting};
+use crate::cluster::hazards::proxied::Wired;
 use crate::commands::blocking::{blocked, until_blocked};
 use crate::dialogue::{Dialogue as _, shown};
 use crate::slow::delays::{HANG, delay, release};
@@ -216,4 +218,42 @@ fn a_pop_on_a_follower_that_lags_tries_its_keys_in_order() {
             producer.run("DEL high low");
         }
     });
+}
+
+#[test]
+fn a_worker_that_gives_up_on_a_frozen_node_takes_no_job() {
+    with_members(1, PATIENT, |nodes| {
+        let mut worker = nodes[0].client();
+        worker.asks("RPUSH q job", "1");
+        nodes[0].pause();
+        pause("all threads stop", Duration::from_millis(100));
+        worker.say("BRPOP q 0");
+        pause("the worker waits", Duration::from_millis(300));
+        drop(worker);
+        nodes[0].resume();
+        until("the connection has ended", || {
+            nodes[0].info_number("connected_clients") == 1
+        });
+        assert_eq!(queued_jobs(&nodes[0]), ["job"]);
+    });
+}
+
+#[test]
+fn a_follower_answers_a_pop_without_the_leaders_response() {
+    const JOB_BYTES: usize = 20_000;
+    let _shared = shared();
+    let temp = tempfile::tempdir().unwrap();
+    let wired = Wired::start(temp.path(), 2, 2, PATIENT);
+    wired.lead(0);
+    let follower = &wired.nodes[1];
+    let job = "x".repeat(JOB_BYTES);
+    let mut worker = follower.client();
+    worker.asks(&format!("RPUSH q {job}"), "1");
+    assert_equal_replicas(&wired.nodes);
+    let lost_links = || follower.log().matches("connection lost").count();
+    let before = lost_links();
+    // The response has the job, and the entry has only the command.
+    wired.trouble(0, 1, Trouble::LosesFrom(JOB_BYTES));
+    worker.asks("BRPOP q 0", &format!("[q {job}]"));
+    assert_eq!(lost_links(), before, "{}", follower.log());
 }

@@ -9,6 +9,7 @@
 //! all input is discarded from then on, so that the client's write returns and it sees the error.
 
 mod pending;
+mod silence;
 mod waits;
 
 use std::collections::VecDeque;
@@ -200,7 +201,10 @@ impl Socket {
     /// Whether the client has stopped waiting for replies. One that only closes its writing side does so
     /// right behind its last request.
     pub(super) fn has_given_up(&self) -> bool {
-        self.has_closed_late || self.is_broken
+        let kernel_silence = || self.stream.socket().and_then(silence::before_close);
+        self.has_closed_late
+            || self.is_broken
+            || self.entry.cancellation.is_closed() && kernel_silence() >= Some(ARRIVAL_GRACE)
     }
 
     /// Begins a new wait. The stream may not have been watched since the last one.

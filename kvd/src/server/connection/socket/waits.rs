@@ -134,7 +134,8 @@ impl Socket {
         grace: Duration,
     ) -> Option<T> {
         let gone = async {
-            if self.pump_until_eof().await.is_ok() && !self.has_given_up() {
+            // The kernel may have reported the close before the stream does.
+            if !self.has_given_up() && self.pump_until_eof().await.is_ok() && !self.has_given_up() {
                 sleep(grace).await;
             }
         };
