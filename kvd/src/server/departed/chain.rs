@@ -2,10 +2,12 @@
 //!
 //! As separate batches, writes to one key would need a commit each, because apply may defer a batch
 //! and execute the next. It cuts a single batch only between steps, so that keeps their order.
+//!
+//! The commands between two possible cuts share the limits of a batch, so one client could use up
+//! another's. Below [`STEPS_LEVEL`] a batch cannot mark its steps, and chains are therefore shorter.
 
 use std::pin::pin;
 use std::sync::Arc;
-use std::time::Duration;
 
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
@@ -28,32 +30,8 @@ use crate::server::proposed::{BatchError, Extent, Proposed};
 /// As many as a connection's own batch has.
 const COMMANDS_MAX: usize = 1024;
 
-/// A chain without step marks should take no longer. Its scripts share one time limit.
-const UNMARKED_TIME_MAX: Duration = Duration::from_secs(1);
-const UNMARKED_WRITES_MIN: usize = 4;
-const UNMARKED_WRITES_MAX: usize = 128;
-
-/// The most writes in a chain below [`STEPS_LEVEL`], where nothing cuts a batch that takes long.
-#[derive(Clone, Copy)]
-pub(super) struct UnmarkedLimit(usize);
-
-impl Default for UnmarkedLimit {
-    fn default() -> Self {
-        UnmarkedLimit(UNMARKED_WRITES_MIN)
-    }
-}
-
-impl UnmarkedLimit {
-    /// Adapts to a chain of `writes` that has taken `time`.
-    pub(super) fn record(&mut self, writes: usize, time: Duration) {
-        let limit = if time <= UNMARKED_TIME_MAX {
-            self.0.max(2 * writes)
-        } else {
-            writes / 2
-        };
-        self.0 = limit.clamp(UNMARKED_WRITES_MIN, UNMARKED_WRITES_MAX);
-    }
-}
+/// The most writes in a chain that may have to execute whole.
+const UNCUT_WRITES_MAX: usize = 8;
 
 /// What a chain has to know about the commands of a batch.
 #[derive(Clone, Copy)]
@@ -95,33 +73,34 @@ struct Link {
 /// Held writes in their order.
 pub(super) struct Chain {
     level: u16,
-    unmarked_limit: UnmarkedLimit,
     links: Vec<Link>,
     commands: usize,
     bytes: usize,
     /// The database after the last write, if that is known.
     selected: Option<Db>,
+    /// It can be cut after any command, without step marks.
+    is_divisible: bool,
     has_scripts: bool,
     /// That of the first script. All others have the same user.
     caller: Option<Arc<Caller>>,
 }
 
 impl Chain {
-    pub(super) fn new(level: u16, unmarked_limit: UnmarkedLimit) -> Self {
+    pub(super) fn new(level: u16) -> Self {
         Chain {
             level,
-            unmarked_limit,
             links: Vec::new(),
             commands: 0,
             bytes: 0,
             selected: None,
+            is_divisible: level >= DOCUMENTS_LEVEL,
             has_scripts: false,
             caller: None,
         }
     }
 
-    pub(super) fn len(&self) -> usize {
-        self.links.len()
+    pub(super) fn is_empty(&self) -> bool {
+        self.links.is_empty()
     }
 
     pub(super) fn admits(&self, group: &Group, traits: Chainable) -> bool {
@@ -132,18 +111,38 @@ impl Chain {
         if self.has_scripts && traits.has_scripts && user(&self.caller) != user(&group.caller) {
             return false;
         }
-        let needs_marks = group.steps.is_some()
-            || first.write.group.steps.is_some()
-            || self.len() >= self.unmarked_limit.0;
-        (self.level >= STEPS_LEVEL || !needs_marks)
+        (self.level >= STEPS_LEVEL || self.admits_unmarked(group, traits))
             && first.write.group.grant == group.grant
             && self.commands + group.len() <= COMMANDS_MAX
             && self.bytes + group.bytes() < LARGE_BYTES
     }
 
+    fn admits_unmarked(&self, group: &Group, traits: Chainable) -> bool {
+        // A connection may have seen the level rise first.
+        if group.steps.is_some() || self.links[0].write.group.steps.is_some() {
+            return false;
+        }
+        let is_short = self.links.len() < UNCUT_WRITES_MAX;
+        if self.has_scripts || traits.has_scripts {
+            // A leader before release 0.7.0 does not cut a batch for the time of its scripts.
+            is_short && self.stays_divisible(group)
+        } else {
+            is_short || self.stays_divisible(group)
+        }
+    }
+
+    fn stays_divisible(&self, group: &Group) -> bool {
+        self.is_divisible && !self.needs_select(group) && (group.len() == 1 || group.is_divisible())
+    }
+
+    fn needs_select(&self, group: &Group) -> bool {
+        !self.links.is_empty() && self.selected != Some(group.db)
+    }
+
     pub(super) fn push(&mut self, write: HeldWrite, traits: Chainable) {
         let group = &write.group;
-        let needs_select = !self.links.is_empty() && self.selected != Some(group.db);
+        let needs_select = self.needs_select(group);
+        self.is_divisible = self.stays_divisible(group);
         self.selected = (!traits.has_select).then_some(group.db);
         if traits.has_scripts && !self.has_scripts {
             self.has_scripts = true;
@@ -291,7 +290,7 @@ impl Chain {
         if self.level >= STEPS_LEVEL {
             batch.steps = Some(StepMarks::new(&marks, None));
             batch.set_divisible();
-        } else if self.level >= DOCUMENTS_LEVEL && !marks.contains(&StepMark::Continues) {
+        } else if self.is_divisible {
             batch.set_divisible();
         }
         batch

@@ -28,7 +28,7 @@ use tokio::runtime::Handle;
 use tokio::sync::{Notify, oneshot};
 use tokio::time::{Instant, sleep, sleep_until};
 
-use self::chain::{Chain, Chainable, UnmarkedLimit};
+use self::chain::{Chain, Chainable};
 use self::hangups::Hangups;
 pub(super) use self::key_set::KeySet;
 use self::key_set::KeyUnion;
@@ -93,8 +93,6 @@ struct Departures {
     /// The batches that were dropped since the last warning, and the last one's error.
     #[new(default)]
     dropped: Option<(u64, String)>,
-    #[new(default)]
-    unmarked_limit: UnmarkedLimit,
     #[new(default)]
     has_task: bool,
 }
@@ -354,9 +352,9 @@ impl DepartedClients {
                 write.fail(BatchError::Overloaded);
             }
             if !state.held.is_empty() {
-                let mut chain = Chain::new(level, state.unmarked_limit);
+                let mut chain = Chain::new(level);
                 order::release(state.by_client.values_mut(), &mut state.held, &mut chain);
-                if chain.len() > 0 {
+                if !chain.is_empty() {
                     env::spawn(self.clone().propose(chain));
                 }
             }
@@ -364,14 +362,9 @@ impl DepartedClients {
     }
 
     async fn propose(self: Arc<Self>, chain: Chain) {
-        let writes = chain.len();
-        let began = Instant::now();
         let unexecuted = chain.propose(&*self.host).await;
-        let mut state = self.state.locked();
-        state
-            .unmarked_limit
-            .record(writes - unexecuted.len(), began.elapsed());
-        state
+        self.state
+            .locked()
             .held
             .extend(unexecuted.into_iter().map(|write| (write.place, write)));
         self.changed.notify_one();
@@ -433,9 +426,6 @@ impl DepartedClients {
             tracing::warn!(batches, %error, "dropped the writes of closed connections");
         }
         state.has_task = !state.by_client.is_empty() || !state.held.is_empty();
-        if !state.has_task {
-            state.unmarked_limit = UnmarkedLimit::default();
-        }
         !state.has_task
     }
 }

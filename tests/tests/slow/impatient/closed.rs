@@ -22,17 +22,20 @@ fn half_closed(node: &Node, commands: &[&str]) -> Client {
 
 #[test]
 fn writes_to_one_key_share_commits_and_keep_their_order_and_replies() {
-    share_commits(PATIENT);
+    share_commits(PATIENT, INCR_SCRIPT);
 }
 
 #[test]
 fn writes_to_one_key_share_commits_without_step_marks_too() {
-    for level in ["--max-feature-level=9", "--max-feature-level=11"] {
-        share_commits(&[PATIENT, &[level]].concat());
-    }
+    share_commits(&[PATIENT, &["--max-feature-level=9"]].concat(), "INCR n");
+    share_commits(
+        &[PATIENT, &["--max-feature-level=11"]].concat(),
+        INCR_SCRIPT,
+    );
 }
 
-fn share_commits(flags: &[&str]) {
+/// Every second client sends `increment`.
+fn share_commits(flags: &[&str], increment: &str) {
     const CLIENTS: usize = 60;
     let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
@@ -52,7 +55,7 @@ fn share_commits(flags: &[&str]) {
             format!("OK; QUEUED; QUEUED; [{n} {n}]"),
         ),
         11 => (vec!["INCR n", "SELECT 1", "DEL n"], format!("{n}; OK; 0")),
-        _ if n.is_multiple_of(2) => (vec![INCR_SCRIPT], n.to_string()),
+        _ if n.is_multiple_of(2) => (vec![increment], n.to_string()),
         _ => (vec!["INCR n"], n.to_string()),
     };
     for node in &nodes {
@@ -68,6 +71,26 @@ fn share_commits(flags: &[&str]) {
         }
         let entries = nodes[0].info_number("raft_proposed_entries") - before;
         assert!(entries < CLIENTS as u64 * 2 / 3, "{entries}");
+    }
+}
+
+#[test]
+fn scripts_that_share_a_commit_have_a_size_limit_each() {
+    const SCRIPT: &str = "EVAL redis.call('MSET','a',('x'):rep(1e6),'b',('y'):rep(1e6))return(redis.call('INCR','n')) 0";
+    let _shared = shared();
+    for level in ["--max-feature-level=11", "--max-feature-level=12"] {
+        let temp = tempfile::tempdir().unwrap();
+        let nodes = members(
+            temp.path(),
+            2,
+            &[PATIENT, &[level, "--max-entry-bytes=1mb"]].concat(),
+        );
+        let stall = Stall::begin(StallCause::Script, &nodes);
+        let clients: Vec<Client> = (0..12).map(|_| half_closed(&nodes[1], &[SCRIPT])).collect();
+        stall.end();
+        for (n, mut client) in (1..).zip(clients) {
+            assert_eq!(client.receive().unwrap(), Reply::Int(n), "{level}");
+        }
     }
 }
 

@@ -38,7 +38,7 @@ use crate::scripting::{Allowance, Effects, ScriptContext, Scripts};
 /// After this time, the batches not yet started wait for the next entry.
 const ENTRY_TIME: Duration = Duration::from_millis(50);
 
-/// After this time, a batch that marks its steps ends before the next one. Each step has its own
+/// After this time, a divisible batch ends before its next step. Each step has its own
 /// [`batch_time`].
 const STEPS_TIME: Duration = Duration::from_millis(250);
 
@@ -144,7 +144,7 @@ struct Rewrite {
     messages: Vec<Message>,
     /// The bytes that scripts may still add.
     room: usize,
-    /// When the batch began, or its latest marked step.
+    /// When the batch began, or its latest step.
     began: Instant,
     /// The mark of that step.
     mark: StepMark,
@@ -301,10 +301,10 @@ impl Rehearsal<'_> {
         let batch_room = rewrite.room;
         // A step that is left out stays in the log, and the batch ends there at apply too.
         let mut execute = |call: &Call<'_>, txn: &mut Txn<'_>| {
-            let mark = group
-                .steps
-                .as_ref()
-                .map(|steps| steps.at(rewrite.commands.len()));
+            let mark = match &group.steps {
+                Some(steps) => Some(steps.at(rewrite.commands.len())),
+                None => group.is_divisible().then_some(StepMark::Begins),
+            };
             if let Some(mark) = mark.filter(|mark| *mark != StepMark::Continues) {
                 rewrite.began = Instant::now();
                 rewrite.mark = mark;
