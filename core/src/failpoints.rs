@@ -4,7 +4,11 @@
 //! `log_append_before=7*off->return` kills the process on the eighth pass. Without the cargo
 //! feature `failpoints` they compile to nothing.
 //!
-//! The same build can inject one of the bugs in `PLANTS`, which the simulation must find.
+//! The same build can inject one of the bugs in `PLANTS`, which the simulation must find. It also has
+//! hold points, at which it waits for a test.
+
+#[cfg(feature = "failpoints")]
+pub mod holds;
 
 /// A named crash point. The process dies here if `FAILPOINTS` selects it.
 #[cfg(feature = "failpoints")]
@@ -21,6 +25,44 @@ macro_rules! crash_point {
 #[macro_export]
 macro_rules! crash_point {
     ($name:literal) => {};
+}
+
+/// A named hold point. The thread waits here while a test holds it.
+#[cfg(feature = "failpoints")]
+#[doc(hidden)]
+#[macro_export]
+macro_rules! hold_point {
+    ($name:expr) => {
+        $crate::failpoints::holds::wait($name)
+    };
+}
+
+/// A named hold point; a no-op in this build.
+#[cfg(not(feature = "failpoints"))]
+#[doc(hidden)]
+#[macro_export]
+macro_rules! hold_point {
+    ($name:expr) => {};
+}
+
+/// Whether a test holds this point. It is for a task, which must not block its thread.
+#[cfg(feature = "failpoints")]
+#[doc(hidden)]
+#[macro_export]
+macro_rules! is_held {
+    ($name:literal) => {
+        $crate::failpoints::holds::is_held($name)
+    };
+}
+
+/// Whether a test holds this point; always false in this build.
+#[cfg(not(feature = "failpoints"))]
+#[doc(hidden)]
+#[macro_export]
+macro_rules! is_held {
+    ($name:literal) => {
+        false
+    };
 }
 
 /// Whether this bug of `PLANTS` is injected.
@@ -65,6 +107,8 @@ mod points {
         "kept_pop",
         // A write does not wait for the earlier writes of closed connections.
         "passed_write",
+        // An overloaded queue still executes the work of closed connections.
+        "kept_backlog",
         // The target of a move serves its slots before the source has decided.
         "served_undecided",
         // The source of a move accepts writes to slots that it has frozen.

@@ -8,7 +8,10 @@ use std::process::{Child, Stdio};
 use std::time::Duration;
 
 use kvd_tests::patience::Patience;
-use kvd_tests::{Node, assert_equal_replicas, built, cluster, leader, pause, shared, until};
+use kvd_tests::{
+    Node, QUICK_TIMEOUTS, assert_equal_replicas, built, cluster, cluster_with, leader, pause,
+    shared, until,
+};
 use rustix::process::{Pid, Signal, kill_process_group};
 
 use crate::programs::{self, client_script};
@@ -163,7 +166,7 @@ fn the_example_agent_resumes_after_its_leader_is_killed() {
 fn sentinel_clients_survive_the_leaders_death() {
     let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
-    let mut nodes = cluster(temp.path(), &["redb"; 3]);
+    let mut nodes = cluster_with(temp.path(), &["redb"; 3], &[QUICK_TIMEOUTS]);
     let first = leader(&nodes);
     nodes.swap(0, first);
     let mut applications = [

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command};
 
 use kvd::resp::Reply;
-use kvd_tests::{Node, alone, built, done, free_port, join, leader, text, until};
+use kvd_tests::{Node, QUICK_TIMEOUTS, alone, built, done, free_port, join, leader, text, until};
 use rand::rngs::StdRng;
 use rand::{Rng as _, SeedableRng as _};
 
@@ -158,7 +158,9 @@ fn restores_from_s3_give_the_digests_that_the_cluster_had() {
             "--archive-max-lag=1s",
             "--max-log-bytes=1mb",
         ];
-        let mut node = Node::new(temp.path(), name, "redb").with(&flags);
+        let mut node = Node::new(temp.path(), name, "redb")
+            .with(&[QUICK_TIMEOUTS])
+            .with(&flags);
         node.set_env("KVD_MAX_FEATURE_LEVEL", Some("5"));
         for (name, value) in s3.variables() {
             node.set_env(name, Some(&value));

@@ -3,7 +3,10 @@
 use std::process::Command;
 
 use kvd::resp::Reply;
-use kvd_tests::{Node, alone, assert_equal_replicas, cluster, leader, repetitions, rounds, until};
+use kvd_tests::{
+    Node, QUICK_TIMEOUTS, alone, assert_equal_replicas, cluster, cluster_with, leader, repetitions,
+    rounds, until,
+};
 
 /// Requests of each test of redis-benchmark.
 fn requests() -> String {
@@ -68,7 +71,7 @@ fn redis_benchmark_runs_without_an_error_on_a_single_node() {
 fn redis_benchmark_runs_without_an_error_on_each_of_three_nodes() {
     let _alone = alone();
     let temp = tempfile::tempdir().unwrap();
-    let nodes = cluster(temp.path(), &["redb", "redb", "redb"]);
+    let nodes = cluster_with(temp.path(), &["redb", "redb", "redb"], &[QUICK_TIMEOUTS]);
     let term = nodes[leader(&nodes)].info_number("raft_term");
     for node in &nodes {
         benchmark(node);
@@ -81,7 +84,7 @@ fn redis_benchmark_runs_without_an_error_on_each_of_three_nodes() {
 fn redis_benchmark_on_a_survivor_outlives_the_leader() {
     let _alone = alone();
     let temp = tempfile::tempdir().unwrap();
-    let mut nodes = cluster(temp.path(), &["redb", "redb", "redb"]);
+    let mut nodes = cluster_with(temp.path(), &["redb", "redb", "redb"], &[QUICK_TIMEOUTS]);
     for round in 0..rounds(1, 10) {
         let first = leader(&nodes);
         let survivor = (first + 1) % nodes.len();

@@ -8,7 +8,7 @@ use std::sync::{Arc, mpsc};
 use std::time::{Duration, Instant};
 
 use kvd::resp::Reply;
-use kvd_tests::{Node, PATIENCE, alone, cluster, leader, until};
+use kvd_tests::{Node, PATIENCE, QUICK_TIMEOUTS, alone, cluster_with, leader, until};
 
 use crate::programs::client_script;
 
@@ -256,7 +256,7 @@ fn is_own_limit(name: &str, error: &str) -> bool {
 fn clients_ride_through_a_handover_a_crash_and_a_rolling_restart() {
     let _alone = alone();
     let temp = tempfile::tempdir().unwrap();
-    let mut nodes = cluster(temp.path(), &["redb", "redb", "redb"]);
+    let mut nodes = cluster_with(temp.path(), &["redb", "redb", "redb"], &[QUICK_TIMEOUTS]);
     let rides = clients(&nodes);
     ride(&nodes);
     for to in ["node1", "node2", "node1"] {

@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, SystemTime};
 
 use kvd_tests::patience::Patience;
-use kvd_tests::{Node, PATIENCE, alone, leader, until};
+use kvd_tests::{Node, PATIENCE, QUICK_TIMEOUTS, alone, leader, until};
 use redis::RedisError;
 use redis::cluster::ClusterClient;
 
@@ -129,7 +129,7 @@ fn clients_with_timeouts_leave_a_silent_leader() {
     ];
     for (event, accepts) in [("frozen leader", true), ("dead host", false)] {
         let temp = tempfile::tempdir().unwrap();
-        let wired = Wired::start(temp.path(), 3, 3, &["--tcp-backlog", "64"]);
+        let wired = Wired::start(temp.path(), 3, 3, &["--tcp-backlog", "64", QUICK_TIMEOUTS]);
         // The worst case: it is also the first node that the clients ask.
         wired.lead(0);
         let mut clients = Clients::start(&scripts, &wired.nodes, temp.path());
@@ -146,7 +146,7 @@ fn default_job_queues_leave_a_node_that_is_cut_off_from_its_peers() {
     const LIMIT: Duration = Duration::from_secs(15);
     let _alone = alone();
     let temp = tempfile::tempdir().unwrap();
-    let wired = Wired::start(temp.path(), 3, 3, &[]);
+    let wired = Wired::start(temp.path(), 3, 3, &[QUICK_TIMEOUTS]);
     let scripts = [
         "outage_bullmq.js sentinel",
         "outage_bullmq.js cluster",

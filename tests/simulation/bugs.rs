@@ -39,7 +39,7 @@ pub(crate) enum Rarity {
 }
 
 /// Every bug, by name.
-pub(crate) const ALL: [(&str, Plant, Rarity); 16] = [
+pub(crate) const ALL: [(&str, Plant, Rarity); 17] = [
     ("early-sync", Plant::EarlySync, Rarity::Common),
     ("early-vote", Plant::EarlyVote, Rarity::Common),
     ("forgotten-vote", Plant::ForgottenVote, Rarity::Common),
@@ -80,6 +80,11 @@ pub(crate) const ALL: [(&str, Plant, Rarity); 16] = [
         Plant::Within("passed_write"),
         Rarity::Common,
     ),
+    (
+        "kept-backlog",
+        Plant::Within("kept_backlog"),
+        Rarity::Common,
+    ),
 ];
 
 impl Plant {
@@ -89,6 +94,7 @@ impl Plant {
             Plant::Within("stale_scripts") => Scenario::Scripts,
             Plant::Within("served_undecided" | "written_frozen") => Scenario::ShardHistories,
             Plant::Within("kept_pop" | "passed_write") => Scenario::Impatient,
+            Plant::Within("kept_backlog") => Scenario::Overload,
             _ => Scenario::RandomFaults,
         }
     }

@@ -66,6 +66,22 @@ impl Client {
     }
 }
 
+/// Makes one call on a new connection to `addr`, and fails unless it gets a reply that is no error.
+pub(crate) async fn succeed(
+    net: &Arc<dyn Net>,
+    addr: &str,
+    args: &[&str],
+) -> Result<Reply, String> {
+    let reply = match Client::connect(net, addr).await {
+        Some(mut client) => client.call(args).await,
+        None => None,
+    };
+    match reply {
+        Some(reply) if !reply.is_error() => Ok(reply),
+        other => Err(format!("{} at {addr}: {other:?}", args[0])),
+    }
+}
+
 /// Makes one call and records it. Returns `false` if the connection is unusable.
 pub(crate) async fn call(
     client: &mut Client,

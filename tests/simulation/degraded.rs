@@ -9,13 +9,13 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use kvd::env::{Net, Random};
-use kvd::metrics::status::{ClusterStatus, Health};
+use kvd::metrics::status::Health;
 use kvd::resp::Reply;
 use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep};
 
 use crate::clients::Client;
-use crate::net::{LinkFault, MONITOR, Wires};
+use crate::net::{LinkFault, Wires};
 use crate::run::{ADMIN, form_cluster};
 use crate::world::{World, client_addr, name, say};
 
@@ -214,7 +214,7 @@ impl Experiment {
             let mut summary = String::new();
             while !is_named && began.elapsed() < RECOVERY_TIME {
                 sleep(Duration::from_secs(1)).await;
-                summary = self.status(others[0]).await?.summary;
+                summary = self.world.status(others[0]).await?.summary;
                 let has_bad_links = matches!(
                     degradation,
                     Degradation::Outbound(_) | Degradation::Inbound(_)
@@ -248,7 +248,7 @@ impl Experiment {
             let mut summary = String::new();
             while began.elapsed() < LOSS_RECOVERY_TIME {
                 sleep(Duration::from_secs(1)).await;
-                summary = self.status(others[0]).await?.summary;
+                summary = self.world.status(others[0]).await?.summary;
                 if summary.contains(&format!("{} loses packets", name(victim)))
                     && self.world.leader().is_some_and(|leader| leader != victim)
                 {
@@ -266,12 +266,12 @@ impl Experiment {
 
     async fn degrade_all(&mut self, degradation: Degradation) -> Result<(), String> {
         let leader = self.recover().await?;
-        let term = self.status(leader).await?.term;
+        let term = self.world.status(leader).await?.term;
         let all: Vec<_> = (0..self.voters).collect();
         let _writers = Writers::through(&all, &self.world.wires);
         self.during(degradation, &all, sleep(RECOVERY_TIME)).await;
         self.recover().await?;
-        if self.status(leader).await?.term != term {
+        if self.world.status(leader).await?.term != term {
             return Err(format!("{degradation:?} on all members changed the leader"));
         }
         Ok(())
@@ -378,7 +378,7 @@ impl Experiment {
         for _ in 0..20 {
             sleep(Duration::from_secs(3)).await;
             self.world.look()?;
-            let status = self.status(0).await?;
+            let status = self.world.status(0).await?;
             if status.health == Health::Healthy
                 && let Some(leader) = self.world.leader()
             {
@@ -387,21 +387,5 @@ impl Experiment {
             summary = status.summary;
         }
         Err(format!("without a fault, the status stays '{summary}'"))
-    }
-
-    async fn status(&self, n: usize) -> Result<ClusterStatus, String> {
-        let net = self.world.wires.at(MONITOR);
-        let asked = async {
-            Client::connect(&net, &client_addr(n))
-                .await?
-                .call(&["RAFT.STATUS"])
-                .await
-        };
-        match timeout(PAUSE_MAX, asked).await {
-            Ok(Some(Reply::Bulk(json))) => {
-                serde_json::from_slice(&json).map_err(|error| error.to_string())
-            }
-            other => Err(format!("no status from {}: {other:?}", name(n))),
-        }
     }
 }

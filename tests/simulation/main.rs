@@ -14,6 +14,8 @@
 //! cargo test ... -- --seed 42 --liveness                    one seed of slow and hung calls
 //! cargo test ... -- --seed 42 --degraded                    one seed of degraded members
 //! cargo test ... -- --seed 42 --impatient                   one seed of clients that leave in stalls
+//! cargo test ... -- --seed 42 --overload                    one seed of more writes than fit
+//! cargo test ... -- --seed 42 --timeouts                    one seed of distant and slow members
 //! ```
 //!
 //! With `--long` or `KVD_SEEDS` it also checks that it detects the injected [`bugs`].
@@ -36,10 +38,12 @@ mod engine;
 mod impatient;
 mod liveness;
 mod net;
+mod overload;
 mod pipelines;
 mod run;
 mod scripts;
 mod shards;
+mod timeouts;
 mod world;
 
 use std::collections::BTreeMap;
@@ -71,6 +75,9 @@ const PIPELINES_EVERY: u64 = 3;
 
 /// One seed in this many also runs impatient clients.
 const IMPATIENT_EVERY: u64 = 6;
+
+/// One seed in this many also overloads the cluster, and checks what its timeouts allow.
+const RULES_OF_TIME_EVERY: u64 = 6;
 
 /// Seeds of which one must show an injected bug.
 const PLANTED_SEEDS: u64 = 200;
@@ -268,7 +275,7 @@ fn all(part: Part) -> ExitCode {
 }
 
 /// The scenarios of a seed, and how often each runs: a second run checks determinism.
-fn scenarios(seed: u64, first: u64) -> [(Scenario, usize); 8] {
+fn scenarios(seed: u64, first: u64) -> [(Scenario, usize); 10] {
     let every = |seeds: u64| usize::from((seed - first).is_multiple_of(seeds));
     // Only even seeds run all workloads.
     let is_first_even = seed == first.next_multiple_of(2);
@@ -284,6 +291,8 @@ fn scenarios(seed: u64, first: u64) -> [(Scenario, usize); 8] {
             Scenario::Impatient,
             every(IMPATIENT_EVERY) + usize::from(seed == first),
         ),
+        (Scenario::Overload, every(RULES_OF_TIME_EVERY)),
+        (Scenario::Timeouts, every(RULES_OF_TIME_EVERY)),
         (Scenario::Pipelines, every(PIPELINES_EVERY)),
         (Scenario::Scripts, every(SCRIPTS_EVERY)),
         (Scenario::RandomFaults, 1 + usize::from(is_first_even)),

@@ -18,7 +18,7 @@ use crate::collections::Collections;
 use crate::net::{MONITOR, Wires};
 use crate::pipelines::PipelineLoad;
 use crate::world::{MEMBERS, World, client_addr, name, raft_addr, say};
-use crate::{degraded, impatient, liveness, scripts, shards};
+use crate::{degraded, impatient, liveness, overload, scripts, shards, timeouts};
 
 const CLIENTS: usize = 4;
 
@@ -325,11 +325,17 @@ pub(crate) enum Scenario {
     Degraded,
     /// See [`impatient`].
     Impatient,
+    /// See [`overload`].
+    Overload,
+    /// See [`timeouts`].
+    Timeouts,
 }
 
 impl Scenario {
     /// Each with its command-line option, except the default.
-    pub(crate) const OPTIONS: [(Scenario, &str); 8] = [
+    pub(crate) const OPTIONS: [(Scenario, &str); 10] = [
+        (Scenario::Overload, "--overload"),
+        (Scenario::Timeouts, "--timeouts"),
         (Scenario::Impatient, "--impatient"),
         (Scenario::Degraded, "--degraded"),
         (Scenario::Pipelines, "--pipelines"),
@@ -371,6 +377,8 @@ pub(crate) fn run(seed: u64, scenario: Scenario) -> Result<String, String> {
         Scenario::RandomFaults | Scenario::Pipelines => runtime.block_on(live(seed, scenario)),
         Scenario::Degraded => runtime.block_on(degraded::run(seed)),
         Scenario::Impatient => runtime.block_on(impatient::run(seed)),
+        Scenario::Overload => runtime.block_on(overload::run(seed)),
+        Scenario::Timeouts => runtime.block_on(timeouts::run(seed)),
         Scenario::Liveness => runtime.block_on(liveness::run(seed)),
         Scenario::Scripts => runtime.block_on(scripts::run(seed, discards)),
         Scenario::Shards => runtime.block_on(shards::run(seed, shards::Plan::Faults)),

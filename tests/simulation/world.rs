@@ -10,10 +10,12 @@ use std::time::Duration;
 use kvd::config::Values;
 use kvd::data_dir::{Birth, DataDir};
 use kvd::env::{Clock, Env, NodeScope, Random};
+use kvd::metrics::status::ClusterStatus;
 use kvd::node::{Components, ConfigLimits, Node, OpenEngine, ReadLevel, Role};
 use kvd::offline;
 use kvd::raft::log::LogStore;
 use kvd::raft::transport::NoAuth;
+use kvd::resp::Reply;
 use kvd::server::RespServer;
 use kvd::storage::{Caps, Engine as _, MemoryEngine};
 use tokio::runtime::Handle;
@@ -21,15 +23,19 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::bugs::{Plant, planted};
+use crate::clients::Client;
 use crate::disk::{LogDisk, SimJournal, Tasks, TracedAppend, wipe};
 use crate::engine;
-use crate::net::Wires;
+use crate::net::{MONITOR, Wires};
 
 /// The number of nodes in a world of one cluster. The last one is not a member at first.
 pub(crate) const MEMBERS: usize = 4;
 
 /// How long a log may take to be purged after a snapshot is installed.
 const CUT_TIME: Duration = Duration::from_secs(5);
+
+/// How long a member may take to report the status.
+const STATUS_TIME: Duration = Duration::from_secs(5);
 
 /// A wall clock that can be set.
 struct WallClock {
@@ -92,6 +98,8 @@ pub(crate) struct World {
     pub(crate) job_time: Duration,
     pub(crate) max_log_bytes: u64,
     pub(crate) write_timeout: Duration,
+    /// The members whose election timeout is not the default.
+    pub(crate) election_timeouts: BTreeMap<usize, Duration>,
     /// The member that was last reconnected or resumed. It may still believe that it leads.
     pub(crate) back: watch::Sender<usize>,
     _temp: tempfile::TempDir,
@@ -182,6 +190,7 @@ impl World {
             job_time: Duration::ZERO,
             max_log_bytes: 6000,
             write_timeout: Duration::from_secs(5),
+            election_timeouts: BTreeMap::new(),
             back: watch::Sender::new(0),
             _temp: temp,
         }
@@ -211,7 +220,7 @@ impl World {
         let (engine, disk) = (member.engine.clone(), member.log.clone());
         let clock = member.clock.clone();
         let fatal = self.fatal.clone();
-        let settings = Values {
+        let mut settings = Values {
             announce_addr: client_addr(n),
             announce_raft_addr: raft_addr(n),
             name: name(n),
@@ -236,6 +245,12 @@ impl World {
             },
             ..Values::default()
         };
+        if let Some(election_timeout) = self.election_timeouts.get(&n) {
+            // The command line scales the heartbeats in the same way.
+            let factor = election_timeout.div_duration_f64(settings.election_timeout);
+            settings.heartbeat_interval = settings.heartbeat_interval.mul_f64(factor);
+            settings.election_timeout = *election_timeout;
+        }
         let components = Components {
             dir,
             env: env.clone(),
@@ -406,6 +421,23 @@ impl World {
     /// `None` while it is down.
     pub(crate) fn node(&self, n: usize) -> Option<&Node> {
         Some(&self.members[n].running.as_ref()?.node)
+    }
+
+    /// The status of the cluster, as a client of member `n` gets it.
+    pub(crate) async fn status(&self, n: usize) -> Result<ClusterStatus, String> {
+        let net = self.wires.at(MONITOR);
+        let asked = async {
+            Client::connect(&net, &client_addr(n))
+                .await?
+                .call(&["RAFT.STATUS"])
+                .await
+        };
+        match timeout(STATUS_TIME, asked).await {
+            Ok(Some(Reply::Bulk(json))) => {
+                serde_json::from_slice(&json).map_err(|error| error.to_string())
+            }
+            other => Err(format!("no status from {}: {other:?}", name(n))),
+        }
     }
 
     /// Suspends a running member for a while.

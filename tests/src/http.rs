@@ -62,7 +62,8 @@ pub fn listening(node: Node, host: &str) -> (Node, u16) {
 pub fn cluster(root: &Path) -> (Vec<Node>, Vec<u16>) {
     let members = [("node0", "redb"), ("node1", "fjall"), ("node2", "sled")].into_iter();
     let (mut nodes, ports): (Vec<_>, Vec<_>) = members
-        .map(|(name, engine)| listening(Node::new(root, name, engine), "127.0.0.1"))
+        .map(|(name, engine)| Node::new(root, name, engine).with(&[crate::QUICK_TIMEOUTS]))
+        .map(|node| listening(node, "127.0.0.1"))
         .unzip();
     crate::join(&mut nodes[..2]);
     nodes[2].start();

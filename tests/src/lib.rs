@@ -9,6 +9,7 @@
 
 mod client;
 pub mod history;
+mod holds;
 pub mod http;
 pub mod importer;
 pub mod lease;
@@ -36,11 +37,23 @@ use kvd::resp::Reply;
 use rustix::net::{self, AddressFamily, SocketFlags, SocketType};
 
 pub use self::client::{Client, PROTOCOL, request};
+pub use self::holds::Hold;
 use self::patience::Patience;
 pub use self::schedule::{Permit, alone, shared};
 
 /// The timeout of every wait. Only a hang should reach it.
 pub const PATIENCE: Duration = Duration::from_secs(60);
+
+/// The flag that gives a [`Node`] kvd's default timeouts. It is for tests in which a failure must be
+/// noticed, and for those which assert that no election happens.
+pub const QUICK_TIMEOUTS: &str = "--election-timeout=250ms";
+
+/// The timeouts of all other nodes, so that a busy machine causes no election and no report of a hang.
+/// Any flag overrides these variables.
+const LONG_TIMEOUTS: [(&str, &str); 2] = [
+    ("KVD_DEFAULT_ELECTION_TIMEOUT", "5s"),
+    ("KVD_DEFAULT_HEARTBEAT_INTERVAL", "75ms"),
+];
 
 /// The directory with the `kvd` binary and the plugins: `KVD_BUILT` if it is set, otherwise built
 /// on first use.
@@ -291,7 +304,8 @@ pub struct Node {
 }
 
 impl Node {
-    /// A node with its data under `root`, not started yet.
+    /// A node with its data under `root`, not started yet. It takes at least 15 s to notice that its
+    /// leader has failed, unless it gets [`QUICK_TIMEOUTS`].
     pub fn new(root: &Path, name: &str, backend: &str) -> Self {
         let dir = root.join(name);
         Node {
@@ -363,7 +377,7 @@ impl Node {
         }
     }
 
-    /// Later starts use the kvd and the plugins in this folder.
+    /// Later starts use the kvd and the plugins in this folder, with their default timeouts.
     pub fn run_from(&mut self, build: &Path) {
         self.build = Some(build.to_owned());
     }
@@ -410,6 +424,10 @@ impl Node {
             let script = format!("ulimit -n {limit} && exec \"$0\" \"$@\"");
             command = Command::new("sh");
             command.args(["-c", &script]).arg(build.join("kvd"));
+        }
+        // An earlier release may lack these settings.
+        if self.build.is_none() {
+            command.envs(LONG_TIMEOUTS);
         }
         if !self.extra.iter().any(|flag| flag == "--addr=off") {
             command.args(["--addr", &self.addr()]);
@@ -629,7 +647,7 @@ pub fn assert_equal_replicas(nodes: &[Node]) -> String {
 /// Waits for a leader and returns its index.
 pub fn leader(nodes: &[Node]) -> usize {
     let mut found = None;
-    until("a leader is elected", || {
+    until("a leader is elected; that needs QUICK_TIMEOUTS", || {
         found = nodes.iter().position(|node| {
             node.pid().is_some() && node.info("raft_role").as_deref() == Some("leader")
         });
@@ -673,4 +691,21 @@ pub fn assert_says(said: &str, parts: &[&str]) {
 /// Splits a command at its spaces.
 pub fn words(line: &str) -> Vec<&str> {
     line.split(' ').collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_quick_timeouts_are_the_defaults() {
+        let defaults = kvd::config::Values::default();
+        let election_ms = defaults.election_timeout.as_millis();
+        let heartbeat_ms = defaults.heartbeat_interval.as_millis();
+        assert_eq!(
+            QUICK_TIMEOUTS,
+            format!("--election-timeout={election_ms}ms")
+        );
+        assert_eq!(LONG_TIMEOUTS[1].1, format!("{heartbeat_ms}ms"));
+    }
 }

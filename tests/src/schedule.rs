@@ -27,8 +27,8 @@ pub fn shared() -> Permit {
     acquire(Mode::Shared)
 }
 
-/// Waits until no other process test runs. For tests that saturate the CPU or the disk, depend on
-/// free disk space, or need tight timing.
+/// Waits until no other process test runs. The test says why in a comment. The machine's speed is no
+/// reason, unless the test is about the default timeouts.
 pub fn alone() -> Permit {
     acquire(Mode::Exclusive)
 }

@@ -19,8 +19,8 @@ mod slow;
 
 use std::process::Command;
 
-/// Tests start in the order of their names, so this one is the first. It takes no permit: at a low
-/// priority, it gets the CPU time that the others leave while they wait.
+/// Tests start in the order of their names, so this one is the first. It takes no permit, so that
+/// it uses the CPU time that the others leave while they wait.
 #[test]
 fn a_long_simulation_passes_and_detects_the_injected_bugs() {
     let built = kvd_tests::cargo()
@@ -35,10 +35,7 @@ fn a_long_simulation_passes_and_detects_the_injected_bugs() {
         .find(|it| it["target"]["name"] == "simulation")
         .expect("cargo names the program");
     let program = artifact["executable"].as_str().unwrap();
-    let output = Command::new("nice")
-        .args([program, "--long"])
-        .output()
-        .unwrap();
+    let output = Command::new(program).arg("--long").output().unwrap();
     plugins::plugin_kit::succeeds(&output);
     println!("{}", String::from_utf8_lossy(&output.stdout));
 }

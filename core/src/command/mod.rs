@@ -205,7 +205,11 @@ pub fn run_read(spec: &Spec, call: &Call<'_>, view: &View<'_>) -> Result<Reply, 
         .enforce(|| contained(spec, || function(call, view)))
     {
         Ok(reply) if count_reply(&reply) > call.room => Ok(too_long()),
-        Ok(reply) | Err(Failure::Answer(reply)) => Ok(reply),
+        Ok(reply) => {
+            crate::hold_point!(spec.name);
+            Ok(reply)
+        }
+        Err(Failure::Answer(reply)) => Ok(reply),
         Err(Failure::Engine(error)) => Err(error),
     }
 }
@@ -282,6 +286,7 @@ fn execute(spec: &Spec, call: &Call<'_>, txn: &mut Txn<'_>) -> Result<Reply, sto
     if !spec.accepts(call.args.len()) {
         return Ok(args::wrong_arity(spec));
     }
+    crate::hold_point!(spec.name);
     if let Err(refusal) = replicated::ingest::check_writable(spec, txn) {
         return Ok(refusal);
     }

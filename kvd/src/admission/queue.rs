@@ -15,6 +15,7 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
+use kvd_core::planted;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
@@ -376,6 +377,7 @@ impl Congestion {
             self.excess_given_up = (self.excess_given_up + 1).min(2 * OVERLOAD_WAITERS_MIN);
         }
         if self.is_overload
+            && !planted!("kept_backlog")
             && ticket.is_closed()
             && ticket.arrived.elapsed() >= HIGH_DELAY
             && let Some(client) = &ticket.cancellation

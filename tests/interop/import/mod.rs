@@ -12,8 +12,8 @@ use std::time::Duration;
 use kvd::resp::Reply;
 use kvd_tests::importer::Importer;
 use kvd_tests::{
-    Client, Node, assert_equal_replicas, cluster, done, free_port, info_of, leader, refused,
-    shared, text, until,
+    Client, Node, QUICK_TIMEOUTS, assert_equal_replicas, cluster, cluster_with, done, free_port,
+    info_of, leader, refused, shared, text, until,
 };
 
 use crate::programs::Redis;
@@ -230,7 +230,7 @@ fn a_redis_under_load_is_followed_through_failures_and_cut_over() {
         XREADGROUP GROUP g c STREAMS olds >; MULTI; HINCRBY hash a 1; SELECT 1; DECR n; SELECT 0; EXEC";
     let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
-    let mut nodes = cluster(temp.path(), &["redb"; 3]);
+    let mut nodes = cluster_with(temp.path(), &["redb"; 3], &[QUICK_TIMEOUTS]);
     let (redis, mut source, url) = source("redis-server", temp.path());
     let (mut writer, (running, stop)) =
         (Client::connect(&redis.addr).unwrap(), mpsc::channel::<()>());

@@ -2,7 +2,8 @@
 
 use kvd::resp::Reply;
 use kvd_tests::{
-    Client, Node, assert_equal_replicas, assert_error, cluster, join, leader, rounds, shared, until,
+    Client, Node, QUICK_TIMEOUTS, assert_equal_replicas, assert_error, cluster, cluster_with, join,
+    leader, rounds, shared, until,
 };
 
 #[test]
@@ -46,7 +47,7 @@ fn join_is_idempotent_and_refuses_a_node_with_data() {
 fn acknowledged_writes_survive_a_leader_kill() {
     let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
-    let mut nodes = cluster(temp.path(), &["redb", "redb", "redb"]);
+    let mut nodes = cluster_with(temp.path(), &["redb", "redb", "redb"], &[QUICK_TIMEOUTS]);
     let mut client = nodes[0].client();
     for n in 0..100 {
         let key = format!("key{n}");
@@ -105,7 +106,7 @@ fn member_lines(client: &mut Client) -> Vec<String> {
 fn every_member_reports_a_dead_member_as_failed() {
     let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
-    let mut nodes = cluster(temp.path(), &["redb", "redb", "redb"]);
+    let mut nodes = cluster_with(temp.path(), &["redb", "redb", "redb"], &[QUICK_TIMEOUTS]);
     let first = leader(&nodes);
     let (gone, other) = ((first + 1) % 3, (first + 2) % 3);
     let (_, port) = { nodes[gone].addr() }
@@ -138,7 +139,7 @@ fn every_member_reports_a_dead_member_as_failed() {
 fn a_node_without_a_quorum_reports_no_leader() {
     let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
-    let mut nodes = cluster(temp.path(), &["redb", "redb", "redb"]);
+    let mut nodes = cluster_with(temp.path(), &["redb", "redb", "redb"], &[QUICK_TIMEOUTS]);
     let first = leader(&nodes);
     let (gone, left) = ((first + 1) % 3, (first + 2) % 3);
     nodes[left].keep_clients_when_cut_off();
@@ -246,7 +247,7 @@ fn redisraft_commands_bootstrap_and_join_a_cluster() {
     let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
     let mut nodes = ["node0", "node1"]
-        .map(|name| Node::new(temp.path(), name, "redb").with(&["--no-bootstrap"]));
+        .map(|name| Node::new(temp.path(), name, "redb").with(&["--no-bootstrap", QUICK_TIMEOUTS]));
     for node in &mut nodes {
         node.start();
     }
@@ -277,8 +278,10 @@ fn redisraft_commands_bootstrap_and_join_a_cluster() {
 fn local_reads_need_no_leader_unless_staleness_is_limited() {
     let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
-    let mut nodes = ["node0", "node1", "node2"].map(|name| Node::new(temp.path(), name, "redb"));
-    nodes[2] = Node::new(temp.path(), "node2", "redb").with(&["--max-staleness", "1000"]);
+    let mut nodes = ["node0", "node1", "node2"]
+        .map(|name| Node::new(temp.path(), name, "redb").with(&[QUICK_TIMEOUTS]));
+    nodes[2] =
+        Node::new(temp.path(), "node2", "redb").with(&["--max-staleness", "1000", QUICK_TIMEOUTS]);
     join(&mut nodes);
     assert_eq!(nodes[0].client().call(&["SET", "a", "1"]), Reply::Ok);
     let mut local: Vec<_> = nodes.iter().map(Node::client).collect();
@@ -310,7 +313,7 @@ fn local_reads_need_no_leader_unless_staleness_is_limited() {
 fn a_retry_with_a_token_applies_once_across_a_failover() {
     let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
-    let mut nodes = cluster(temp.path(), &["redb", "memory", "sled"]);
+    let mut nodes = cluster_with(temp.path(), &["redb", "memory", "sled"], &[QUICK_TIMEOUTS]);
     let mut client = nodes[1].client();
     let Reply::Bulk(token) = client.call(&["ONCE.TOKEN"]) else {
         panic!("a token is issued");
@@ -344,8 +347,8 @@ fn a_retry_with_a_token_applies_once_across_a_failover() {
 fn a_learner_serves_reads_and_does_not_count_for_quorum() {
     let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
-    let mut nodes = cluster(temp.path(), &["redb", "redb"]);
-    nodes.push(Node::new(temp.path(), "replica", "redb"));
+    let mut nodes = cluster_with(temp.path(), &["redb", "redb"], &[QUICK_TIMEOUTS]);
+    nodes.push(Node::new(temp.path(), "replica", "redb").with(&[QUICK_TIMEOUTS]));
     nodes[2].start();
     let addr = nodes[2].raft_addr();
     let mut client = nodes[1].client();
@@ -438,10 +441,10 @@ fn a_cluster_bootstraps_from_its_initial_members() {
 fn a_member_can_restart_at_new_addresses() {
     let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
-    let mut nodes = cluster(temp.path(), &["redb", "redb", "redb"]);
+    let mut nodes = cluster_with(temp.path(), &["redb", "redb", "redb"], &[QUICK_TIMEOUTS]);
     for n in [2, 0] {
         // A follower, and the leader.
-        let moved = Node::new(temp.path(), &format!("node{n}"), "redb");
+        let moved = Node::new(temp.path(), &format!("node{n}"), "redb").with(&[QUICK_TIMEOUTS]);
         nodes[n].kill();
         (nodes[n].port, nodes[n].raft_port) = (moved.port, moved.raft_port);
         nodes[n].start();
@@ -468,14 +471,14 @@ fn a_member_can_restart_at_new_addresses() {
 fn members_reconnect_after_most_or_all_change_address() {
     let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
-    let mut nodes = cluster(temp.path(), &["redb", "redb", "redb"]);
+    let mut nodes = cluster_with(temp.path(), &["redb", "redb", "redb"], &[QUICK_TIMEOUTS]);
     for moving in [&[0, 1][..], &[0, 1, 2]] {
         assert!(!nodes[0].client().call(&["INCR", "a"]).is_error());
         for node in &mut nodes {
             node.kill();
         }
         for n in moving {
-            let moved = Node::new(temp.path(), &format!("node{n}"), "redb");
+            let moved = Node::new(temp.path(), &format!("node{n}"), "redb").with(&[QUICK_TIMEOUTS]);
             (nodes[*n].port, nodes[*n].raft_port) = (moved.port, moved.raft_port);
         }
         // If all addresses changed, the members need a hint that they can all reach.
@@ -515,7 +518,7 @@ fn members_reconnect_after_most_or_all_change_address() {
 fn a_paused_leader_serves_no_stale_read_after_a_voter_restart() {
     let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
-    let mut nodes = cluster(temp.path(), &["redb", "redb", "redb"]);
+    let mut nodes = cluster_with(temp.path(), &["redb", "redb", "redb"], &[QUICK_TIMEOUTS]);
     for round in 0..rounds(1, 10) {
         let (before, after) = (format!("before{round}"), format!("after{round}"));
         let paused = leader(&nodes);
@@ -617,8 +620,9 @@ fn info_reports_each_phase_of_a_write() {
 fn only_a_sole_voter_reads_without_a_quorum_check() {
     let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
-    let mut nodes = vec![Node::new(temp.path(), "node0", "memory").with(&["--hold", "1000"])];
-    nodes.push(Node::new(temp.path(), "node1", "memory"));
+    let mut nodes =
+        vec![Node::new(temp.path(), "node0", "memory").with(&["--hold", "1000", QUICK_TIMEOUTS])];
+    nodes.push(Node::new(temp.path(), "node1", "memory").with(&[QUICK_TIMEOUTS]));
     for node in &mut nodes {
         node.start();
     }

@@ -3,11 +3,11 @@
 use std::path::Path;
 
 use kvd::resp::Reply;
-use kvd_tests::{Node, cluster, shared, until};
+use kvd_tests::{Node, QUICK_TIMEOUTS, cluster_with, shared, until};
 
 /// The nodes z, m and a, each with the list of all three; not started.
 fn listed(root: &Path) -> [Node; 3] {
-    let nodes = ["z", "m", "a"].map(|name| Node::new(root, name, "redb"));
+    let nodes = ["z", "m", "a"].map(|name| Node::new(root, name, "redb").with(&[QUICK_TIMEOUTS]));
     let [z, m, a] = nodes.each_ref().map(Node::raft_addr);
     let list = format!("z={z},m={m},a={a}");
     nodes.map(|node| node.with(&["--initial-members", &list]))
@@ -60,7 +60,7 @@ fn a_flag_bootstraps_without_the_other_initial_members() {
 fn a_second_cluster_is_quarantined_by_the_first_and_keeps_its_writes() {
     let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
-    let mut nodes = cluster(temp.path(), &["redb", "redb", "redb"]);
+    let mut nodes = cluster_with(temp.path(), &["redb", "redb", "redb"], &[QUICK_TIMEOUTS]);
     nodes.iter_mut().for_each(Node::kill);
     std::fs::remove_dir_all(&nodes[0].dir).unwrap();
     nodes[0].start();

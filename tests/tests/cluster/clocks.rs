@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use kvd::resp::Reply;
-use kvd_tests::{Client, Node, alone, done, join, leader, refused, text, until};
+use kvd_tests::{Client, Node, QUICK_TIMEOUTS, done, join, leader, refused, shared, text, until};
 
 use crate::preload::preload;
 
@@ -35,7 +35,7 @@ fn ttl_ms(client: &mut Client, key: &str) -> i64 {
 
 #[test]
 fn a_skewed_member_clock_is_logged_and_expires_nothing() {
-    let _alone = alone();
+    let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
     let mut nodes: Vec<Node> = (0..3).map(|n| node(temp.path(), n)).collect();
     set_clock(&nodes[2], 2 * HOUR);
@@ -65,7 +65,7 @@ fn a_skewed_member_clock_is_logged_and_expires_nothing() {
 
 #[test]
 fn a_leader_clock_jump_neither_expires_keys_early_nor_stops_expiry() {
-    let _alone = alone();
+    let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
     let mut nodes: Vec<Node> = (0..3).map(|n| node(temp.path(), n)).collect();
     join(&mut nodes);
@@ -118,10 +118,12 @@ fn set_for_an_hour(node: &Node) {
 
 #[test]
 fn time_catches_up_after_downtime_or_suspension() {
-    let _alone = alone();
+    let _shared = shared();
     for count in [1, 3] {
         let temp = tempfile::tempdir().unwrap();
-        let mut nodes: Vec<Node> = (0..count).map(|n| node(temp.path(), n)).collect();
+        let mut nodes: Vec<Node> = (0..count)
+            .map(|n| node(temp.path(), n).with(&[QUICK_TIMEOUTS]))
+            .collect();
         join(&mut nodes);
         set_for_an_hour(&nodes[0]);
         nodes.iter_mut().for_each(Node::kill);
@@ -156,7 +158,7 @@ fn time_catches_up_after_downtime_or_suspension() {
 
 #[test]
 fn a_clock_step_above_the_cap_needs_resettime_on_a_sole_voter() {
-    let _alone = alone();
+    let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
     let mut node = node(temp.path(), 0).with(&["--max-clock-step", "1h"]);
     node.start();
@@ -172,7 +174,7 @@ fn a_clock_step_above_the_cap_needs_resettime_on_a_sole_voter() {
 
 #[test]
 fn an_archived_time_is_ambiguous_after_a_reset() {
-    let _alone = alone();
+    let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
     let (archive, restored) = (temp.path().join("archive"), temp.path().join("restored"));
     let mut node = node(temp.path(), 0).with(&["--archive", text(&archive)]);
@@ -206,9 +208,11 @@ fn an_archived_time_is_ambiguous_after_a_reset() {
 
 #[test]
 fn resettime_permanently_undoes_a_wrong_clock_step() {
-    let _alone = alone();
+    let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
-    let mut nodes: Vec<Node> = (0..2).map(|n| node(temp.path(), n)).collect();
+    let mut nodes: Vec<Node> = (0..2)
+        .map(|n| node(temp.path(), n).with(&[QUICK_TIMEOUTS]))
+        .collect();
     nodes.iter().for_each(|node| set_clock(node, GAP));
     join(&mut nodes);
     time_is(&nodes[0], GAP);

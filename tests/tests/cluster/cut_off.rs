@@ -2,7 +2,7 @@
 
 use kvd::resp::Reply;
 use kvd_tests::proxy::Trouble;
-use kvd_tests::{Node, leader, shared, until};
+use kvd_tests::{Node, QUICK_TIMEOUTS, leader, shared, until};
 
 use crate::cluster::hazards::proxied::Wired;
 use crate::commands::acl::assert_closed;
@@ -71,7 +71,7 @@ fn clients_move_on(wired: &Wired, login: &str) {
 #[test]
 fn a_cut_off_leader_steps_back_and_closes_its_clients() {
     let (_shared, temp) = (shared(), tempfile::tempdir().unwrap());
-    let wired = Wired::start(temp.path(), 3, 3, &[]);
+    let wired = Wired::start(temp.path(), 3, 3, &[QUICK_TIMEOUTS]);
     wired.lead(0);
     clients_move_on(&wired, "SELECT 0");
 }
@@ -79,7 +79,7 @@ fn a_cut_off_leader_steps_back_and_closes_its_clients() {
 #[test]
 fn a_cut_off_follower_with_users_closes_its_clients() {
     let (_shared, temp) = (shared(), tempfile::tempdir().unwrap());
-    let wired = Wired::start(temp.path(), 3, 3, &[]);
+    let wired = Wired::start(temp.path(), 3, 3, &[QUICK_TIMEOUTS]);
     wired.lead(1);
     let mut admin = wired.nodes[1].client();
     admin.asks("ACL SETUSER app on >pw +@all ~* &*", "OK");
@@ -118,7 +118,7 @@ fn without_disconnects_only_the_appended_write_has_an_unknown_outcome() {
 #[test]
 fn a_forwarded_write_resumes_without_the_old_leaders_response() {
     let (_shared, temp) = (shared(), tempfile::tempdir().unwrap());
-    let wired = Wired::start(temp.path(), 3, 3, &["--hold", "8s"]);
+    let wired = Wired::start(temp.path(), 3, 3, &["--hold", "8s", QUICK_TIMEOUTS]);
     wired.lead(0);
     let mut clients = [1, 2].map(|n| wired.nodes[n].client());
     for (n, client) in clients.iter_mut().enumerate() {

@@ -6,8 +6,8 @@ use std::time::{Duration, Instant};
 
 use kvd::resp::Reply;
 use kvd_tests::{
-    Client, Node, StopAtEnd, assert_equal_replicas, cluster, join, leader, pause, rounds, shared,
-    until,
+    Client, Node, QUICK_TIMEOUTS, StopAtEnd, assert_equal_replicas, cluster_with, join, leader,
+    pause, rounds, shared, until,
 };
 
 use crate::slow::delays::{HANG, delay, release};
@@ -44,7 +44,7 @@ fn report(what: &str, mut gaps: Vec<Duration>) {
 fn a_write_waits_for_the_next_leader_after_a_kill_or_a_handover() {
     let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
-    let mut nodes = cluster(temp.path(), &["redb", "redb", "redb"]);
+    let mut nodes = cluster_with(temp.path(), &["redb", "redb", "redb"], &[QUICK_TIMEOUTS]);
     let (mut killed, mut handed) = (Vec::new(), Vec::new());
     for round in 0..rounds(1, 20) {
         let first = leader(&nodes);
@@ -109,7 +109,7 @@ fn a_write_waits_for_the_next_leader_during_log_purges() {
     let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
     let mut nodes: Vec<Node> = (0..3)
-        .map(|n| Node::new(temp.path(), &format!("node{n}"), "redb"))
+        .map(|n| Node::new(temp.path(), &format!("node{n}"), "redb").with(&[QUICK_TIMEOUTS]))
         .map(|node| node.with(&["--max-log-bytes", "300000"]))
         .collect();
     join(&mut nodes);

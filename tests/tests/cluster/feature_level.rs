@@ -8,7 +8,7 @@ use kvd::raft::entry::{self, FEATURE_LEVEL, GroupBuilder, Rule, Stamp};
 use kvd::raft::{Entry, Proposal, log_id};
 use kvd::resp::Reply;
 use kvd::storage::{MemoryEngine, Store};
-use kvd_tests::{Node, join, shared, until};
+use kvd_tests::{Node, QUICK_TIMEOUTS, join, shared, until};
 use openraft::EntryPayload;
 
 const HOLD: &str = "KVD_MAX_FEATURE_LEVEL";
@@ -21,7 +21,8 @@ fn level(node: &Node) -> u16 {
 fn the_level_rises_once_every_member_offers_it_and_never_falls() {
     let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
-    let mut nodes = ["node0", "node1", "node2"].map(|name| Node::new(temp.path(), name, "redb"));
+    let mut nodes = ["node0", "node1", "node2"]
+        .map(|name| Node::new(temp.path(), name, "redb").with(&[QUICK_TIMEOUTS]));
     nodes[1].start();
     assert_eq!(level(&nodes[1]), FEATURE_LEVEL, "a new cluster");
     nodes[1].kill();

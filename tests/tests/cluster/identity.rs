@@ -1,13 +1,16 @@
 //! Members whose data directory was wiped, restored from a copy, or swapped with another's.
 
 use kvd::resp::Reply;
-use kvd_tests::{Node, assert_equal_replicas, cluster, copy_folder, leader, shared, until};
+use kvd_tests::{
+    Node, QUICK_TIMEOUTS, assert_equal_replicas, cluster, cluster_with, copy_folder, leader,
+    shared, until,
+};
 
 #[test]
 fn a_member_restored_from_an_old_copy_is_refused_however_often_it_starts() {
     let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
-    let mut nodes = cluster(temp.path(), &["redb", "redb", "redb"]);
+    let mut nodes = cluster_with(temp.path(), &["redb", "redb", "redb"], &[QUICK_TIMEOUTS]);
     assert_eq!(nodes[2].terminate(), Some(0));
     let copy = temp.path().join("copy");
     copy_folder(&nodes[2].dir, &copy);

@@ -1,7 +1,7 @@
 //! Removing members with LEAVE.
 
 use kvd::resp::Reply;
-use kvd_tests::{Node, cluster, leader, shared, until};
+use kvd_tests::{Node, QUICK_TIMEOUTS, cluster, cluster_with, leader, shared, until};
 
 #[test]
 fn a_removed_member_stops_serving() {
@@ -40,7 +40,7 @@ fn the_cluster_keeps_serving_after_the_leader_leaves() {
 fn leave_completes_after_a_brief_loss_of_quorum() {
     let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
-    let nodes = cluster(temp.path(), &["redb", "redb", "redb"]);
+    let nodes = cluster_with(temp.path(), &["redb", "redb", "redb"], &[QUICK_TIMEOUTS]);
     let first = leader(&nodes);
     let others = [(first + 1) % 3, (first + 2) % 3];
     for other in others {
@@ -93,7 +93,11 @@ fn says_removed(node: &Node) -> bool {
 fn an_interrupted_leave_does_not_remove_a_new_member_of_the_same_name() {
     let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
-    let mut nodes = cluster(temp.path(), &["redb", "redb", "redb", "redb"]);
+    let mut nodes = cluster_with(
+        temp.path(),
+        &["redb", "redb", "redb", "redb"],
+        &[QUICK_TIMEOUTS],
+    );
     let first = leader(&nodes);
     let [second, third, out] = others_of(first);
     let term = |node: &Node| node.info_number("raft_current_term");
@@ -166,7 +170,7 @@ fn a_member_removed_while_down_learns_it_on_restart() {
 fn a_member_removed_while_unreachable_learns_it_on_return() {
     let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
-    let nodes = cluster(temp.path(), &["redb", "redb", "redb"]);
+    let nodes = cluster_with(temp.path(), &["redb", "redb", "redb"], &[QUICK_TIMEOUTS]);
     assert_eq!(
         nodes[0].client().call(&["RAFT.TRANSFER_LEADER", "node0"]),
         Reply::Ok
@@ -183,7 +187,11 @@ fn a_member_removed_while_unreachable_learns_it_on_return() {
 fn a_deposed_leader_does_not_confirm_a_join_of_a_removed_member() {
     let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
-    let mut nodes = cluster(temp.path(), &["redb", "redb", "redb", "redb"]);
+    let mut nodes = cluster_with(
+        temp.path(),
+        &["redb", "redb", "redb", "redb"],
+        &[QUICK_TIMEOUTS],
+    );
     let first = leader(&nodes);
     let [second, third, out] = others_of(first);
     let addr = nodes[out].raft_addr();

@@ -5,7 +5,7 @@ use std::path::Path;
 
 use kvd::exit;
 use kvd::resp::Reply;
-use kvd_tests::{Client, Node, join, refused, shards, shared, text, until};
+use kvd_tests::{Client, Node, QUICK_TIMEOUTS, join, refused, shards, shared, text, until};
 use rustix::process::Signal;
 use tempfile::tempdir;
 
@@ -22,7 +22,7 @@ fn write_secrets(node: &Node, current: &str, old: &str) {
 
 fn nodes<const N: usize>(root: &Path) -> [Node; N] {
     std::array::from_fn(|n| {
-        let node = Node::new(root, &format!("node{n}"), "redb");
+        let node = Node::new(root, &format!("node{n}"), "redb").with(&[QUICK_TIMEOUTS]);
         let [current, old] = ["secret", "old"].map(|it| node.dir.with_extension(it));
         fs::write(&current, OLD).unwrap();
         node.env("KVD_CLUSTER_SECRET_FILE", text(&current))

@@ -1,7 +1,7 @@
 //! Sentinel discovery through a failover and the loss of the quorum.
 
 use kvd::resp::Reply;
-use kvd_tests::{Client, Node, alone, cluster, join, leader, shared, until};
+use kvd_tests::{Client, Node, QUICK_TIMEOUTS, cluster, cluster_with, join, leader, shared, until};
 
 use crate::dialogue::{Dialogue as _, shown};
 
@@ -49,9 +49,9 @@ fn flags(node: &Node, query: &[&str]) -> Vec<String> {
 
 #[test]
 fn every_node_names_the_leader_and_announces_its_successor() {
-    let _alone = alone();
+    let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
-    let mut nodes = cluster(temp.path(), &["memory"; 3]);
+    let mut nodes = cluster_with(temp.path(), &["memory"; 3], &[QUICK_TIMEOUTS]);
     for node in &nodes {
         until("the node describes a healthy cluster", || {
             master_addr(node, "mymaster") == addr_of(&nodes[leader(&nodes)])
@@ -112,7 +112,7 @@ fn the_master_name_is_configurable() {
 
 #[test]
 fn tls_clients_are_told_tls_ports() {
-    let _alone = alone();
+    let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
     let mut nodes =
         ["node0", "node1"].map(|name| Node::new(temp.path(), name, "memory").with_tls());

@@ -4,7 +4,9 @@ use std::collections::HashMap;
 use std::path::Path;
 
 use kvd::resp::Reply;
-use kvd_tests::{Client, Node, alone, free_port, info_of, join, leader, repository, shared, until};
+use kvd_tests::{
+    Client, Node, QUICK_TIMEOUTS, free_port, info_of, join, leader, repository, shared, until,
+};
 use redis::Commands as _;
 use redis::sentinel::{SentinelClient, SentinelServerType};
 
@@ -45,9 +47,10 @@ fn await_event(subscriber: &mut Client, start: &str, addr: &str) {
 
 #[test]
 fn redis_rs_finds_the_leader_and_replicas_through_a_failover() {
-    let _alone = alone();
+    let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
-    let (mut nodes, sentinels) = with_sentinels(temp.path(), 3, &["--sentinel-password=s"]);
+    let (mut nodes, sentinels) =
+        with_sentinels(temp.path(), 3, &["--sentinel-password=s", QUICK_TIMEOUTS]);
     join(&mut nodes);
     let connect = |kind| {
         let urls = sentinels.iter().map(|addr| format!("redis://:s@{addr}"));
@@ -68,9 +71,9 @@ fn redis_rs_finds_the_leader_and_replicas_through_a_failover() {
 
 #[test]
 fn both_ports_describe_and_announce_a_dead_member_and_its_return() {
-    let _alone = alone();
+    let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
-    let (mut nodes, sentinels) = with_sentinels(temp.path(), 3, &[]);
+    let (mut nodes, sentinels) = with_sentinels(temp.path(), 3, &[QUICK_TIMEOUTS]);
     join(&mut nodes);
     // A follower watches, so it must learn the state of the other one from the leader.
     let (watcher, victim) = ((leader(&nodes) + 1) % 3, (leader(&nodes) + 2) % 3);
@@ -112,9 +115,9 @@ fn both_ports_describe_and_announce_a_dead_member_and_its_return() {
 
 #[test]
 fn a_dead_leader_is_not_announced_as_back_during_the_election() {
-    let _alone = alone();
+    let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
-    let (mut nodes, _) = with_sentinels(temp.path(), 3, &[]);
+    let (mut nodes, _) = with_sentinels(temp.path(), 3, &[QUICK_TIMEOUTS]);
     join(&mut nodes);
     let first = leader(&nodes);
     let subscribers = [1, 2].map(|offset| {

@@ -4,7 +4,9 @@ use std::net::Shutdown;
 use std::time::Duration;
 
 use kvd::raft::transport::Limits;
-use kvd_tests::{Client, Node, cluster, leader, pause, shared, until};
+use kvd_tests::{
+    Client, Node, QUICK_TIMEOUTS, cluster, cluster_with, leader, pause, shared, until,
+};
 
 use crate::cluster::hazards::proxied::{SMALL_LOG, Wired};
 use crate::dialogue::{Dialogue as _, shown};
@@ -39,25 +41,28 @@ fn log_length(node: &Node) -> u64 {
 
 #[test]
 fn waiters_keep_their_order_through_a_failover() {
-    with_cluster(3, |nodes| {
-        let mut first = blocked(&nodes[1], "PING; BLPOP q 0; ECHO after");
-        first.hears("PONG");
-        let mut second = blocked(&nodes[1], "BLMPOP 0 2 other q LEFT COUNT 2");
-        let mut third = blocked(&nodes[1], "BLPOP q 0");
-        let mut reader = blocked(&nodes[2], "XREAD BLOCK 0 STREAMS s $");
-        nodes[0].kill();
-        let mut client = nodes[2].client();
-        client.asks("LLEN q", "0");
-        client.asks("RPUSH q a b c; XADD s 1 f v", "3; 1-0");
-        first.hears("[q a]; after");
-        second.hears("[q [b c]]");
-        reader.hears("[[s [[1-0 [f v]]]]]");
-        nodes[1]
-            .client()
-            .asks("CONFIG SET disconnect-when-cut-off no", "OK");
-        nodes[2].kill();
-        third.hears("-CLUSTERDOWN");
-    });
+    let _shared = shared();
+    let temp = tempfile::tempdir().unwrap();
+    let mut nodes = cluster_with(temp.path(), &["redb"; 3], &[QUICK_TIMEOUTS]);
+    let leading = leader(&nodes);
+    nodes.swap(0, leading);
+    let mut first = blocked(&nodes[1], "PING; BLPOP q 0; ECHO after");
+    first.hears("PONG");
+    let mut second = blocked(&nodes[1], "BLMPOP 0 2 other q LEFT COUNT 2");
+    let mut third = blocked(&nodes[1], "BLPOP q 0");
+    let mut reader = blocked(&nodes[2], "XREAD BLOCK 0 STREAMS s $");
+    nodes[0].kill();
+    let mut client = nodes[2].client();
+    client.asks("LLEN q", "0");
+    client.asks("RPUSH q a b c; XADD s 1 f v", "3; 1-0");
+    first.hears("[q a]; after");
+    second.hears("[q [b c]]");
+    reader.hears("[[s [[1-0 [f v]]]]]");
+    nodes[1]
+        .client()
+        .asks("CONFIG SET disconnect-when-cut-off no", "OK");
+    nodes[2].kill();
+    third.hears("-CLUSTERDOWN");
 }
 
 #[test]
@@ -306,7 +311,7 @@ fn workers_that_keep_returning_get_every_job() {
 fn an_element_that_arrives_in_a_snapshot_wakes_a_waiter() {
     let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
-    let flags = [SMALL_LOG, ["--hold", "60s"]].concat();
+    let flags = [SMALL_LOG, "--hold=60s", QUICK_TIMEOUTS];
     let wired = Wired::start(temp.path(), 3, 3, &flags);
     wired.lead(0);
     let (nodes, mut client) = (&wired.nodes, wired.nodes[0].client());

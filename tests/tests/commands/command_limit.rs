@@ -2,8 +2,8 @@
 
 use kvd::resp::Reply;
 use kvd_tests::{
-    Client, Node, alone, assert_equal_replicas, assert_error, cluster_with, follower, join, leader,
-    request, rounds, shared, transfer_leadership, until, words,
+    Client, Node, QUICK_TIMEOUTS, alone, assert_equal_replicas, assert_error, cluster_with,
+    follower, join, leader, request, rounds, shared, transfer_leadership, until, words,
 };
 
 use crate::dialogue::Dialogue as _;
@@ -60,9 +60,14 @@ fn delete_many(client: &mut Client, count: usize) -> Reply {
 
 #[test]
 fn the_smallest_budget_decides_and_large_entries_cause_no_election() {
+    // It takes several GiB, and a starved leader would be replaced for another reason.
     let _alone = alone();
     let temp = tempfile::tempdir().unwrap();
-    let nodes = cluster_with(temp.path(), &["redb"; 3], &["--maxmemory", "2gb"]);
+    let nodes = cluster_with(
+        temp.path(),
+        &["redb"; 3],
+        &["--maxmemory", "2gb", QUICK_TIMEOUTS],
+    );
     let head = &nodes[leader(&nodes)];
     let term = head.info_number("raft_term");
     await_limit(&nodes, 512);
@@ -95,7 +100,7 @@ fn the_smallest_budget_decides_and_large_entries_cause_no_election() {
 
 #[test]
 fn a_script_moves_300_mb_of_jobs() {
-    let _alone = alone();
+    let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
     let nodes = cluster_with(temp.path(), &["memory"], &["--maxmemory", "2gb"]);
     let mut client = nodes[0].client();

@@ -1,7 +1,7 @@
 //! How many log entries pipelines and blocked clients take, and where apply cuts a batch.
 
 use kvd::resp::Reply;
-use kvd_tests::{Client, Node, cluster_with, leader, request, shared, until};
+use kvd_tests::{Client, Node, cluster, cluster_with, leader, request, shared, until};
 
 use super::blocking::{blocked, until_blocked};
 use crate::dialogue::Dialogue as _;
@@ -354,7 +354,7 @@ fn each_script_of_a_pipeline_has_its_own_time_limit() {
 fn a_bulk_load_is_read_while_its_first_batch_commits() {
     let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
-    let nodes = cluster_with(temp.path(), &["redb"; 2], &["--election-timeout", "5s"]);
+    let nodes = cluster(temp.path(), &["redb"; 2]);
     let first = leader(&nodes);
     let node = &nodes[first];
     let mut client = node.client();

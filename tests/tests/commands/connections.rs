@@ -3,15 +3,13 @@
 use std::net::{Shutdown, TcpStream};
 
 use kvd::resp::Reply;
-use kvd_tests::{
-    Client, Node, alone, cluster, free_bytes, join, leader, request, rounds, shared, until,
-};
+use kvd_tests::{Client, Node, cluster, free_bytes, join, leader, request, rounds, shared, until};
 
 use crate::dialogue::shown;
 
 #[test]
 fn a_client_may_write_its_whole_pipeline_before_it_reads() {
-    let _alone = alone();
+    let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
     let nodes = cluster(temp.path(), &["redb", "redb"]);
     let (value, pairs) = ("v".repeat(1000), rounds(20_000, 100_000));
@@ -53,7 +51,7 @@ fn a_client_blocked_in_send_gets_an_error_past_the_query_buffer_limit() {
 #[test]
 fn idle_connections_leave_descriptors_for_the_log_the_engine_and_peers() {
     const FILES: u64 = 256;
-    let _alone = alone();
+    let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
     let mut node = Node::new(temp.path(), "node0", "fjall").open_files_max(FILES);
     let mut peer = Node::new(temp.path(), "node1", "redb");
@@ -115,12 +113,10 @@ fn accepted_peers(node: &Node) -> usize {
 
 #[test]
 fn seven_members_with_256_descriptors_are_healthy() {
-    let _alone = alone();
+    let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
     let mut nodes: Vec<Node> = (0..7)
         .map(|n| Node::new(temp.path(), &format!("node{n}"), "redb").open_files_max(256))
-        // Seven processes can starve each other, and an election would interrupt a JOIN.
-        .map(|node| node.with(&["--election-timeout", "2s"]))
         .collect();
     join(&mut nodes);
     for node in &nodes {

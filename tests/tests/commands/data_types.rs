@@ -2,7 +2,8 @@
 
 use kvd::resp::Reply;
 use kvd_tests::{
-    Node, assert_equal_replicas, cluster, done, join, leader, shared, text, until, words,
+    Node, QUICK_TIMEOUTS, assert_equal_replicas, cluster, done, join, leader, shared, text, until,
+    words,
 };
 
 use crate::dialogue::Dialogue as _;
@@ -60,7 +61,11 @@ fn every_type_survives_a_snapshot_a_crash_and_a_backup_on_mixed_engines() {
         .into_iter()
         .enumerate()
         .map(|(n, engine)| {
-            Node::new(temp.path(), &format!("node{n}"), engine).with(&["--max-log-bytes", "100000"])
+            Node::new(temp.path(), &format!("node{n}"), engine).with(&[
+                "--max-log-bytes",
+                "100000",
+                QUICK_TIMEOUTS,
+            ])
         })
         .collect::<Vec<_>>();
     join(&mut nodes);
@@ -87,7 +92,7 @@ fn every_type_survives_a_snapshot_a_crash_and_a_backup_on_mixed_engines() {
 
     let (file, mut restored) = (
         temp.path().join("backup"),
-        Node::new(temp.path(), "restored", "memory"),
+        Node::new(temp.path(), "restored", "memory").with(&[QUICK_TIMEOUTS]),
     );
     done(&["snapshot", "save", text(&file), "--addr", &nodes[2].addr()]);
     done(&[

@@ -1,6 +1,8 @@
 //! The sixteen databases, through a follower and across a failover.
 
-use kvd_tests::{Node, assert_equal_replicas, cluster, leader, shared};
+use kvd_tests::{
+    Node, QUICK_TIMEOUTS, assert_equal_replicas, cluster, cluster_with, leader, shared,
+};
 
 use crate::dialogue::{Dialogue as _, shown};
 
@@ -8,7 +10,7 @@ use crate::dialogue::{Dialogue as _, shown};
 fn databases_are_replicated_and_survive_a_failover() {
     let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
-    let mut nodes = cluster(temp.path(), &["redb"; 3]);
+    let mut nodes = cluster_with(temp.path(), &["redb"; 3], &[QUICK_TIMEOUTS]);
     let old = leader(&nodes);
     let mut client = nodes[(old + 1) % 3].client();
     client.asks("SET k 0; SELECT 1; GET k; SET k 1", "OK; OK; nil; OK");

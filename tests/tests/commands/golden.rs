@@ -4,11 +4,11 @@ use std::time::{Duration, Instant};
 
 use kvd::resp::Reply;
 use kvd_tests::scripts::replay;
-use kvd_tests::{Node, alone, shared, until};
+use kvd_tests::{Node, shared, until};
 
 #[test]
 fn node_replies_match_the_scripts() {
-    let _alone = alone();
+    let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
     let mut node = Node::new(temp.path(), "node0", "redb");
     node.start();

@@ -6,7 +6,7 @@ use std::thread;
 use std::time::Duration;
 
 use kvd::resp::Reply;
-use kvd_tests::{Client, Node, alone, assert_error, shared, until, words};
+use kvd_tests::{Client, Node, assert_error, shared, until, words};
 use rustix::net::sockopt;
 
 use super::heavy_writes::{assert_fits, repeated, small_node};
@@ -36,7 +36,7 @@ fn large_hashes(node: &Node, count: usize) {
 
 #[test]
 fn forty_readers_of_a_large_document_fit_the_container() {
-    let (_alone, temp) = (alone(), tempfile::tempdir().unwrap());
+    let (_shared, temp) = (shared(), tempfile::tempdir().unwrap());
     let mut node = small_node(temp.path());
     let element = format!(r#"{{"a":"{}"}}"#, "x".repeat(190));
     let document = format!(r#"{{"l":[{}],"n":7}}"#, vec![element; 25_000].join(","));
@@ -55,7 +55,7 @@ fn forty_readers_of_a_large_document_fit_the_container() {
 
 #[test]
 fn a_dozen_searches_with_large_results_fit_the_container() {
-    let (_alone, temp) = (alone(), tempfile::tempdir().unwrap());
+    let (_shared, temp) = (shared(), tempfile::tempdir().unwrap());
     let node = small_node(temp.path());
     large_hashes(&node, 60);
     at_once(&node, 12, |mut client| {
@@ -67,7 +67,7 @@ fn a_dozen_searches_with_large_results_fit_the_container() {
 #[test]
 fn unread_replies_of_transactions_and_writes_fit_the_container() {
     const CLIENTS: u64 = 30;
-    let (_alone, temp) = (alone(), tempfile::tempdir().unwrap());
+    let (_shared, temp) = (shared(), tempfile::tempdir().unwrap());
     let node = small_node(temp.path());
     node.client().call(&["SET", "k", &"x".repeat(MB)]);
     for read in ["GET k", "GETEX k"] {
@@ -189,7 +189,7 @@ fn a_write_behind_a_query_is_applied_after_its_client_has_gone() {
 fn read_only_scripts_that_build_large_tables_fit_the_container() {
     // Lua hashes a sample of each string. Strings that differ only at one end would all collide.
     const SCRIPT: &str = "local t = {} for n = 1, 34000 do t[n] = string.rep(tostring(10000 + n), 400) end for n = 1, 3e6 do end return #t";
-    let (_alone, temp) = (alone(), tempfile::tempdir().unwrap());
+    let (_shared, temp) = (shared(), tempfile::tempdir().unwrap());
     let node = small_node(temp.path());
     at_once(&node, 4, |mut client| {
         assert_eq!(client.call(&["EVAL_RO", SCRIPT, "0"]), Reply::Int(34_000));
@@ -199,7 +199,7 @@ fn read_only_scripts_that_build_large_tables_fit_the_container() {
 
 #[test]
 fn a_large_entry_for_many_blocked_readers_fits_the_container() {
-    let (_alone, temp) = (alone(), tempfile::tempdir().unwrap());
+    let (_shared, temp) = (shared(), tempfile::tempdir().unwrap());
     let node = small_node(temp.path());
     let mut readers: Vec<_> = (0..40).map(|_| node.client()).collect();
     readers
@@ -228,7 +228,7 @@ fn subscriber(node: &Node, channel: &str) -> Client {
 #[test]
 fn on_a_full_disk_the_slowest_of_many_lagging_subscribers_are_closed() {
     const LAGGING: usize = 20;
-    let (_alone, temp) = (alone(), tempfile::tempdir().unwrap());
+    let (_shared, temp) = (shared(), tempfile::tempdir().unwrap());
     let mut node = Node::new(temp.path(), "node0", "redb")
         .with(&["--maxmemory=128mb", "--min-free-bytes=1000000000000000"]);
     node.start();
@@ -254,7 +254,7 @@ fn on_a_full_disk_the_slowest_of_many_lagging_subscribers_are_closed() {
 #[test]
 fn lagging_subscribers_of_one_channel_share_its_messages_and_lose_none() {
     const MESSAGES: usize = 2000;
-    let (_alone, temp) = (alone(), tempfile::tempdir().unwrap());
+    let (_shared, temp) = (shared(), tempfile::tempdir().unwrap());
     let node = small_node(temp.path());
     let mut lagging: Vec<_> = (0..20).map(|_| subscriber(&node, "c")).collect();
     let (mut publisher, pad) = (node.client(), "x".repeat(12_000));
@@ -274,7 +274,7 @@ fn lagging_subscribers_of_one_channel_share_its_messages_and_lose_none() {
 
 #[test]
 fn slow_queries_beside_scans_hold_up_no_other_scan_or_query() {
-    let (_alone, temp) = (alone(), tempfile::tempdir().unwrap());
+    let (_shared, temp) = (shared(), tempfile::tempdir().unwrap());
     let node = small_node(temp.path());
     let mut light = node.client();
     light.asks("FT.CREATE i SCHEMA n NUMERIC SORTABLE", "OK");
@@ -303,7 +303,7 @@ fn slow_queries_beside_scans_hold_up_no_other_scan_or_query() {
 #[test]
 fn lagging_subscribers_under_their_limit_get_every_message_through_the_spool() {
     const MESSAGES: usize = 500;
-    let _alone = alone();
+    let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
     let node = small_node(temp.path());
     let mut lagging: Vec<_> = (0..12).map(|n| subscriber(&node, &n.to_string())).collect();
@@ -364,7 +364,7 @@ fn the_time_limit_ends_a_costly_expression_within_its_row() {
 
 #[test]
 fn twenty_large_pages_of_cursors_fit_the_container() {
-    let _alone = alone();
+    let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
     let node = small_node(temp.path());
     let mut admin = node.client();

@@ -7,7 +7,7 @@ mod table;
 use std::thread;
 
 use kvd::resp::Reply;
-use kvd_tests::{alone, rounds, words};
+use kvd_tests::{rounds, shared, words};
 
 use super::heavy_writes::{assert_fits, small_node};
 
@@ -23,7 +23,7 @@ const REPEATED: [&str; 5] = [
 #[test]
 fn every_command_on_large_data_fits_the_container() {
     let (size, clients, depth) = (rounds(200, 4000), rounds(8, 50), rounds(2, 4));
-    let (_alone, temp) = (alone(), tempfile::tempdir().unwrap());
+    let (_shared, temp) = (shared(), tempfile::tempdir().unwrap());
     let node = small_node(temp.path());
     let mut admin = node.client();
     for request in table::keys(size) {

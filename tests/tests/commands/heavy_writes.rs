@@ -5,8 +5,8 @@ use std::thread;
 
 use kvd::resp::Reply;
 use kvd_tests::{
-    Client, Node, alone, assert_equal_replicas, assert_error, cluster_with, leader, shared,
-    transfer_leadership, until, words,
+    Client, Node, QUICK_TIMEOUTS, assert_equal_replicas, assert_error, cluster_with, join, leader,
+    shared, transfer_leadership, until, words,
 };
 
 use super::limits::{memory_mib, peak_memory_mib};
@@ -49,7 +49,7 @@ fn next_number(client: &mut Client) -> usize {
 #[test]
 fn a_pipeline_that_rewrites_large_values_fits_the_container_also_in_replay() {
     const KEYS: usize = 300;
-    let (_alone, temp) = (alone(), tempfile::tempdir().unwrap());
+    let (_shared, temp) = (shared(), tempfile::tempdir().unwrap());
     let mut node = small_node(temp.path());
     let (mut client, value) = (node.client(), "x".repeat(MB));
     for n in 0..KEYS {
@@ -74,7 +74,7 @@ fn a_pipeline_that_rewrites_large_values_fits_the_container_also_in_replay() {
 fn a_transaction_holds_its_copies_in_memory_only_once() {
     const COPIES: usize = 32;
     const VALUE_BITS: usize = 8 * (4 << 20);
-    let _alone = alone();
+    let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
     let node = small_node(temp.path());
     let mut client = node.client();
@@ -98,7 +98,7 @@ fn a_transaction_holds_its_copies_in_memory_only_once() {
 fn no_write_fails_because_of_what_its_neighbours_store() {
     const CLIENTS: usize = 50;
     const WRITES: usize = 20;
-    let (_alone, temp) = (alone(), tempfile::tempdir().unwrap());
+    let (_shared, temp) = (shared(), tempfile::tempdir().unwrap());
     let node = small_node(temp.path());
     node.client().call(&["SET", "big", &"x".repeat(2 * MB)]);
     let mut clients: Vec<_> = (0..CLIENTS).map(|_| node.client()).collect();
@@ -190,7 +190,7 @@ fn a_huge_indent_is_refused_before_it_takes_memory() {
 #[test]
 fn deferred_writes_run_once_through_changes_of_leader() {
     const WRITES: usize = 40;
-    let (_alone, temp) = (alone(), tempfile::tempdir().unwrap());
+    let (_shared, temp) = (shared(), tempfile::tempdir().unwrap());
     // The engines differ in speed, so a new leader may need seconds to apply its backlog. The clients
     // wait for that, on the same connections.
     let nodes = cluster_with(temp.path(), &["redb", "fjall", "redb"], &["--hold", "60s"]);
@@ -273,55 +273,37 @@ fn a_restore_executes_deferred_writes_once() {
     copy.client().asks("JSON.GET d .n", &WRITES.to_string());
 }
 
-/// Reads give up on a long command soon.
-const IMPATIENT: [&str; 4] = ["--hold", "400", "--script-time-limit", "1"];
-
-/// Returns a request that takes seconds to apply.
-fn long_unlink(client: &mut Client) -> String {
-    const TEXTS: usize = 100;
-    until("the index is created", || {
-        client.call(&words("FT.CREATE i PREFIX 1 t SCHEMA t TEXT")) == Reply::Ok
-    });
-    for n in 0..TEXTS {
-        let text: String = (0..400).map(|word| format!("w{} ", 7 * n + word)).collect();
-        assert_eq!(
-            client.call(&["HSET", &format!("t{n}"), "t", &text]),
-            Reply::Int(1)
-        );
-    }
-    (0..TEXTS).fold("UNLINK".to_owned(), |line, n| format!("{line} t{n}"))
-}
-
 #[test]
 fn a_sole_member_serves_reads_during_a_long_command() {
-    let (_alone, temp) = (alone(), tempfile::tempdir().unwrap());
-    let node = small_node(temp.path());
-    let (mut heavy, mut light) = (node.client(), node.client());
-    let unlink = long_unlink(&mut heavy);
-    heavy.say(&unlink);
-    // A few reads may come before the command is in the log.
-    for _ in 0..200 {
-        light.asks("EXISTS t0 t99", "2");
-    }
-    heavy.hears("100");
+    let _shared = shared();
+    let temp = tempfile::tempdir().unwrap();
+    let mut node = Node::new(temp.path(), "node0", "redb").holdable();
+    node.start();
+    let mut heavy = node.client();
+    let mut light = node.client();
+    heavy.asks("MSET t0 a t99 b", "OK");
+    let hold = node.hold("unlink");
+    heavy.say("UNLINK t0 t99");
+    hold.await_arrival();
+    light.asks("EXISTS t0 t99", "2");
+    drop(hold);
+    heavy.hears("2");
     light.asks("EXISTS t0 t99", "0");
 }
 
 #[test]
 fn an_error_behind_a_long_command_names_it() {
-    let (_alone, temp) = (alone(), tempfile::tempdir().unwrap());
-    let nodes = cluster_with(temp.path(), &["redb", "redb"], &IMPATIENT);
-    let (mut heavy, mut light) = (nodes[0].client(), nodes[1].client());
-    let unlink = long_unlink(&mut heavy);
-    until("the follower has caught up", || {
-        light.call(&words("EXISTS t0 t99")) == Reply::Int(2)
-    });
-    heavy.say(&unlink);
-    let mut reply = Reply::Null;
-    until("the command holds up a read", || {
-        reply = light.call(&words("EXISTS t0 t99"));
-        reply != Reply::Int(2)
-    });
+    let _shared = shared();
+    let temp = tempfile::tempdir().unwrap();
+    // With these, reads give up on a long command soon.
+    let flags = ["--hold=1s", "--script-time-limit=1", QUICK_TIMEOUTS];
+    let mut nodes =
+        ["node0", "node1"].map(|name| Node::new(temp.path(), name, "redb").with(&flags).holdable());
+    join(&mut nodes);
+    assert_equal_replicas(&nodes);
+    let hold = nodes[1].hold("unlink");
+    nodes[0].client().asks("UNLINK t0", "0");
+    hold.await_arrival();
+    let reply = nodes[1].client().call(&words("EXISTS t0"));
     assert_error(reply, "BUSY a long 'unlink' command");
-    heavy.hears("100");
 }

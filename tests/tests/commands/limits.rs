@@ -1,9 +1,13 @@
 //! Sizes and counts at their limits, and the peak memory that they cost.
 
+use std::time::Duration;
+
 use kvd::resp::Reply;
 use kvd_tests::{
-    Client, Node, alone, assert_equal_replicas, cluster, join, leader, request, shared,
+    Client, Node, QUICK_TIMEOUTS, assert_equal_replicas, cluster, join, leader, request, shared,
 };
+
+use crate::slow::delays::{delay, delayable};
 
 /// The most resident memory that the node has had.
 pub(super) fn peak_memory_mib(node: &Node) -> u64 {
@@ -26,7 +30,7 @@ fn assert_peak_memory(node: &Node, what: &str, bound_mib: u64) {
 
 #[test]
 fn the_largest_key_and_value_are_served_and_one_byte_more_is_refused() {
-    let _alone = alone();
+    let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
     let mut node = Node::new(temp.path(), "node0", "redb");
     node.start();
@@ -83,7 +87,7 @@ fn a_pipeline_of_a_hundred_thousand_commands_is_answered_in_order() {
 
 #[test]
 fn five_thousand_connections_are_served_without_an_election() {
-    let _alone = alone();
+    let _shared = shared();
     let files = rustix::process::Resource::Nofile;
     let limit = rustix::process::getrlimit(files);
     let raised = rustix::process::Rlimit {
@@ -92,7 +96,7 @@ fn five_thousand_connections_are_served_without_an_election() {
     };
     rustix::process::setrlimit(files, raised).unwrap();
     let temp = tempfile::tempdir().unwrap();
-    let mut node = Node::new(temp.path(), "node0", "redb");
+    let mut node = Node::new(temp.path(), "node0", "redb").with(&[QUICK_TIMEOUTS]);
     node.start();
     let term = node.info_number("raft_term");
     // A normal user cannot raise the hard limit, and the node reserves descriptors of its own.
@@ -116,9 +120,9 @@ fn five_thousand_connections_are_served_without_an_election() {
 
 #[test]
 fn concurrent_writes_share_syncs_and_sequential_ones_do_not() {
-    let _alone = alone();
+    let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
-    let mut node = Node::new(temp.path(), "node0", "redb");
+    let mut node = delayable(Node::new(temp.path(), "node0", "redb"));
     node.start();
     let before = node.info_number("raft_log_syncs");
     let mut client = node.client();
@@ -128,6 +132,8 @@ fn concurrent_writes_share_syncs_and_sequential_ones_do_not() {
     let syncs = node.info_number("raft_log_syncs") - before;
     eprintln!("one client: {syncs} syncs for 500 writes");
     assert!((500..=520).contains(&syncs), "{syncs} syncs for 500 writes");
+    // On a disk without a delay, a sync may end before the next client is scheduled.
+    delay(&node, "sync", Duration::from_millis(10), "groups/0/log");
     let (syncs, entries) = (
         node.info_number("raft_log_syncs"),
         node.info_number("raft_proposed_entries"),
@@ -150,7 +156,7 @@ fn concurrent_writes_share_syncs_and_sequential_ones_do_not() {
 
 #[test]
 fn the_replies_of_one_transaction_are_bounded() {
-    let _alone = alone();
+    let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
     let mut node = Node::new(temp.path(), "node0", "redb");
     node.start();
@@ -188,7 +194,7 @@ fn the_replies_of_one_transaction_are_bounded() {
 
 #[test]
 fn forwarded_replies_may_exceed_the_peer_frame_limit() {
-    let _alone = alone();
+    let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
     let nodes = cluster(temp.path(), &["redb", "redb", "redb"]);
     let mut client = nodes[(leader(&nodes) + 1) % 3].client();

@@ -1,23 +1,31 @@
-//! More work than a node can do, from clients that time out, wait, or are stopped.
+//! More work than a node can do, from clients that time out, wait, or are stopped. The simulation
+//! checks the rules of overload in time. Each storm here shows one of them on a real process.
 
 use std::path::Path;
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::SeqCst;
 use std::thread;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use kvd::resp::Reply;
 use kvd_tests::{
-    Client, Node, StopAtEnd, alone, cluster, cluster_with, follower, leader, request, shared, until,
+    Client, Node, QUICK_TIMEOUTS, StopAtEnd, cluster_with, follower, join, leader, request, shared,
+    until,
 };
 
-use super::heavy_writes::{assert_fits, repeated, small_node};
+use super::heavy_writes::{assert_fits, repeated};
 use crate::dialogue::{Dialogue as _, shown};
 use crate::slow::delays::{HANG, delay, delayable, release};
 
 const CLIENTS: usize = 200;
+
+/// The long reads that a node runs at once.
+const READ_WORKERS: usize = 128;
+
 const STORM_PATIENCE: Duration = Duration::from_secs(1);
-const SLOW_SCRIPT: &str = "for n = 1, 1e7 do end return redis.call('INCR', 'n')";
+
+/// It takes as long as the leader's TYPE is held.
+const SLOW_SCRIPT: &str = "redis.call('TYPE', 'n') return redis.call('INCR', 'n')";
 
 /// An item of a field of INFO; 0 if it is absent.
 fn item(node: &Node, field: &str, name: &str) -> f64 {
@@ -36,9 +44,10 @@ fn status(node: &Node) -> String {
     String::from_utf8(kvd_tests::kvd(&["status", "--addr", &node.addr()]).stdout).unwrap()
 }
 
-/// Clients send `command` and further `writes`, time out and reconnect, until many have been refused. Afterwards the node
-/// must drop their backlog instead of executing it.
-fn storm(node: &Node, command: &[&str], writes: usize, meanwhile: impl FnOnce()) {
+/// Clients send `command` and further `writes`, time out and reconnect, until many have been refused.
+/// Afterwards the node must drop their backlog instead of executing it. It may finish the last command
+/// of each client, and the `held` ones that were running already.
+fn storm(node: &Node, command: &[&str], writes: usize, held: usize, meanwhile: impl FnOnce()) {
     let further = request(&["MSET", "further", &"x".repeat(500_000)]);
     let bytes = [request(command), further.repeat(writes)].concat();
     let stat = |name| {
@@ -81,7 +90,11 @@ fn storm(node: &Node, command: &[&str], writes: usize, meanwhile: impl FnOnce())
     until("the closed connections have ended", || {
         node.info_number("connected_clients") == 1
     });
-    assert!(executed() < before + CLIENTS);
+    let late = executed().saturating_sub(before);
+    assert!(
+        late < CLIENTS + held,
+        "{late} commands of the backlog have run"
+    );
     assert!(!node.client().call(command).is_error());
     until("the status is healthy", || status(node).contains("Healthy"));
 }
@@ -105,23 +118,8 @@ fn light_writer_waits_for_about_one_script(node: &Node) {
 }
 
 #[test]
-fn a_storm_of_set_operations_ends_with_its_clients() {
-    let _alone = alone();
-    let temp = tempfile::tempdir().unwrap();
-    let node = small_node(temp.path());
-    let members: String = (0..20_000).map(|n| format!(" member:{n}")).collect();
-    node.client().run(&format!("SADD set{members}"));
-    storm(&node, &["SUNIONSTORE", "union", "set"], 0, || {
-        light_client_is_served(&node)
-    });
-    assert!(item(&node, "queuestat_writes", "refused") > 0.0);
-    node.await_log("dropped the writes of closed connections");
-    assert_fits(&node, "SUNIONSTORE");
-}
-
-#[test]
 fn a_storm_of_large_values_fits_the_container() {
-    let _alone = alone();
+    let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
     let mut node =
         delayable(Node::new(temp.path(), "node0", "redb")).with(&["--maxmemory", "128mb"]);
@@ -135,19 +133,24 @@ fn a_storm_of_large_values_fits_the_container() {
             &node,
             &["SET", "large", &"x".repeat(1_000_000)],
             writes,
+            0,
             || light_client_is_served(&node),
         );
     }
+    node.await_log("dropped the writes of closed connections");
     assert_fits(&node, "SET");
 }
 
 #[test]
 fn a_storm_of_scripts_lets_light_writers_pass_on_any_member() {
-    let _alone = alone();
+    let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
-    let nodes = cluster(temp.path(), &["redb", "redb"]);
-    for stormed in [&nodes[leader(&nodes)], follower(&nodes)] {
-        storm(stormed, &["EVAL", SLOW_SCRIPT, "0"], 0, || {
+    let mut nodes = ["node0", "node1"].map(|name| Node::new(temp.path(), name, "redb").holdable());
+    join(&mut nodes);
+    let leading = &nodes[leader(&nodes)];
+    let _slow = leading.slow_down("type", Duration::from_millis(100));
+    for stormed in [leading, follower(&nodes)] {
+        storm(stormed, &["EVAL", SLOW_SCRIPT, "0"], 0, 0, || {
             nodes
                 .iter()
                 .for_each(light_writer_waits_for_about_one_script)
@@ -155,38 +158,23 @@ fn a_storm_of_scripts_lets_light_writers_pass_on_any_member() {
     }
 }
 
-/// Grows a set until this machine cannot intersect it for all of a storm's clients within their patience.
-fn fill_until_intersections_overload(node: &Node) {
-    const STEP_MEMBERS: usize = 5000;
-    let cores = thread::available_parallelism().map_or(1, usize::from);
-    let costly = 2 * STORM_PATIENCE * cores as u32 / CLIENTS as u32;
-    let mut client = node.client();
-    let mut size = 0;
-    loop {
-        let numbers = size..size + STEP_MEMBERS;
-        let members: String = numbers.map(|n| format!(" member:{n}")).collect();
-        client.run(&format!("SADD set{members}"));
-        size += STEP_MEMBERS;
-        let is_costly = (0..3).all(|_| {
-            let began = Instant::now();
-            assert_eq!(number(&mut client, "SINTERCARD 2 set set"), size);
-            began.elapsed() >= costly
-        });
-        if is_costly {
-            return;
-        }
-    }
-}
-
 #[test]
 fn a_storm_of_costly_reads_lets_other_reads_pass() {
-    let _alone = alone();
+    let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
-    let node = small_node(temp.path());
-    fill_until_intersections_overload(&node);
-    storm(&node, &["SINTERCARD", "2", "set", "set"], 0, || {
-        node.client().asks("SUNION a b", "[]")
-    });
+    let mut node = Node::new(temp.path(), "node0", "redb").holdable();
+    node.start();
+    // This is too much work for the socket's thread.
+    let members: String = (0..2000).map(|n| format!(" member:{n}")).collect();
+    node.client().run(&format!("SADD set{members}"));
+    let _slow = node.slow_down("sintercard", 3 * STORM_PATIENCE);
+    storm(
+        &node,
+        &["SINTERCARD", "2", "set", "set"],
+        0,
+        READ_WORKERS,
+        || node.client().asks("SUNION a b", "[]"),
+    );
     assert!(item(&node, "queuestat_long_reads", "refused") > 0.0);
 }
 
@@ -362,7 +350,7 @@ fn node_with_tiny_table(root: &Path) -> Node {
         "--hold",
         "500",
     ];
-    let mut node = delayable(Node::new(root, "node0", "redb")).with(&flags);
+    let mut node = delayable(Node::new(root, "node0", "redb").with(&[QUICK_TIMEOUTS])).with(&flags);
     node.start();
     node
 }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use kvd::resp::Reply;
 use kvd_tests::proxy::Trouble;
-use kvd_tests::{Client, Node, alone, cluster, shared, until};
+use kvd_tests::{Client, Node, QUICK_TIMEOUTS, cluster, shared, until};
 
 use crate::cluster::hazards::proxied::Wired;
 use crate::dialogue::{Dialogue as _, shown};
@@ -70,7 +70,7 @@ fn a_message_on_an_abandoned_connection_does_not_follow_later_ones() {
     const HELD_BYTES: usize = 5000;
     let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
-    let wired = Wired::start(temp.path(), 3, 3, &[]);
+    let wired = Wired::start(temp.path(), 3, 3, &[QUICK_TIMEOUTS]);
     let mut publisher = wired.nodes[1].client();
     let mut subscriber = wired.nodes[2].client();
     subscriber.asks("SUBSCRIBE c", "[subscribe c 1]");
@@ -99,7 +99,7 @@ fn a_message_on_an_abandoned_connection_does_not_follow_later_ones() {
 
 #[test]
 fn a_write_on_any_node_invalidates_a_tracked_key() {
-    let _alone = alone();
+    let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
     let nodes = cluster(temp.path(), &["redb", "fjall", "redb"]);
     let mut reader = nodes[2].client();

@@ -3,7 +3,7 @@
 use std::thread;
 
 use kvd::resp::Reply;
-use kvd_tests::{alone, request, shared, until};
+use kvd_tests::{request, shared, until};
 
 use super::heavy_writes::{assert_fits, small_node};
 use crate::dialogue::Dialogue as _;
@@ -12,7 +12,7 @@ const MB: usize = 1_000_000;
 
 #[test]
 fn many_patient_senders_of_any_shape_fit_the_container() {
-    let _alone = alone();
+    let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
     let node = small_node(temp.path());
     let piece = "x".repeat(MB / 20);

@@ -1,14 +1,14 @@
 //! Read-only scripts that run long, and those that wait for them.
 
 use kvd::resp::Reply;
-use kvd_tests::{Node, alone, join, until};
+use kvd_tests::{Node, join, shared, until};
 
 use crate::dialogue::{Dialogue as _, shown};
 
 #[test]
 fn slow_and_queued_read_only_scripts_stop_neither_reads_nor_flushes() {
     const RUNNING_MAX: usize = 4;
-    let (_alone, temp) = (alone(), tempfile::tempdir().unwrap());
+    let (_shared, temp) = (shared(), tempfile::tempdir().unwrap());
     // This engine has no views, so it is not flushed beyond what a reader has pinned.
     let mut nodes = [Node::new(temp.path(), "node", "sled")];
     join(&mut nodes);

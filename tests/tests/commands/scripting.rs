@@ -7,8 +7,8 @@ use std::sync::atomic::Ordering::Relaxed;
 use kvd::outcome::{Fate, fate};
 use kvd::resp::Reply;
 use kvd_tests::{
-    Client, Node, assert_equal_replicas, assert_error, cluster_with, done, follower, leader,
-    shared, text, until,
+    Client, Node, QUICK_TIMEOUTS, assert_equal_replicas, assert_error, cluster_with, done,
+    follower, leader, shared, text, until,
 };
 
 use crate::dialogue::{Dialogue as _, shown};
@@ -117,7 +117,11 @@ fn a_library_written_for_valkey_loads_and_runs() {
 #[test]
 fn scripts_and_libraries_survive_failover_restart_snapshot_and_backup() {
     let (_shared, temp) = (shared(), tempfile::tempdir().unwrap());
-    let mut nodes = start(temp.path(), 3, &["--max-log-bytes", "65536"]);
+    let mut nodes = start(
+        temp.path(),
+        3,
+        &["--max-log-bytes", "65536", QUICK_TIMEOUTS],
+    );
     let mut client = follower(&nodes).client();
     let calls = format!(
         "FLUSHALL; EVALSHA {} 1 n; FCALL add 1 n",
@@ -143,7 +147,7 @@ fn scripts_and_libraries_survive_failover_restart_snapshot_and_backup() {
         client.call(&["SET", "filler", &"x".repeat(30_000)]);
         head.info_number("raft_purged_index") > loaded_at
     });
-    let mut late = Node::new(temp.path(), "late", "redb");
+    let mut late = Node::new(temp.path(), "late", "redb").with(&[QUICK_TIMEOUTS]);
     late.start();
     client.asks(
         &format!("JOIN late {}; RAFT.TRANSFER_LEADER late", late.raft_addr()),
@@ -153,7 +157,7 @@ fn scripts_and_libraries_survive_failover_restart_snapshot_and_backup() {
 
     let (backup, mut restored) = (
         temp.path().join("backup"),
-        Node::new(temp.path(), "restored", "redb"),
+        Node::new(temp.path(), "restored", "redb").with(&[QUICK_TIMEOUTS]),
     );
     done(&["snapshot", "save", text(&backup), "--addr", &late.addr()]);
     done(&["snapshot", "restore", text(&backup), text(&restored.dir)]);
@@ -260,7 +264,7 @@ fn effects_apply_once_and_in_place_through_leader_and_membership_changes() {
     const APPEND: &str = "local n = redis.call('llen', 'list') for _ = 1, 2e4 do end
         redis.call('rpush', 'list', n .. ' ' .. ARGV[1]) return n";
     let (_shared, temp) = (shared(), tempfile::tempdir().unwrap());
-    let mut nodes = start(temp.path(), 3, &[]);
+    let mut nodes = start(temp.path(), 3, &[QUICK_TIMEOUTS]);
     let (addrs, next_id) = (
         nodes.iter().map(Node::addr).collect::<Vec<_>>(),
         AtomicU64::new(0),
@@ -270,7 +274,7 @@ fn effects_apply_once_and_in_place_through_leader_and_membership_changes() {
         until("scripts run", || next_id.load(Relaxed) > goal);
     };
     let faults = || {
-        let mut extra = Node::new(temp.path(), "extra", "redb");
+        let mut extra = Node::new(temp.path(), "extra", "redb").with(&[QUICK_TIMEOUTS]);
         extra.start();
         nodes[0].client().asks(
             &format!("JOIN extra {}; LEAVE extra", extra.raft_addr()),

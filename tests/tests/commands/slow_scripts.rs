@@ -2,7 +2,8 @@
 
 use kvd::resp::Reply;
 use kvd_tests::{
-    Client, Node, assert_equal_replicas, assert_error, follower, leader, shared, until,
+    Client, Node, QUICK_TIMEOUTS, assert_equal_replicas, assert_error, follower, leader, shared,
+    until,
 };
 
 use crate::commands::scripting::start;
@@ -25,9 +26,15 @@ fn until_busy(client: &mut Client) {
 #[test]
 fn the_caller_waits_through_a_follower_while_writes_get_busy_and_reads_go_on() {
     let (_shared, temp) = (shared(), tempfile::tempdir().unwrap());
-    let flags = ["--hold", "2s", "--busy-reply-threshold", "2s"];
+    let flags = [
+        "--hold",
+        "2s",
+        "--busy-reply-threshold",
+        "2s",
+        QUICK_TIMEOUTS,
+    ];
     let nodes = start(temp.path(), 3, &flags);
-    let mut extra = Node::new(temp.path(), "extra", "redb");
+    let mut extra = Node::new(temp.path(), "extra", "redb").with(&[QUICK_TIMEOUTS]);
     extra.start();
     let [mut caller, mut operator] = [(); 2].map(|()| follower(&nodes).client());
     caller.asks("SET kept 1; SET brief 1 PX 2000", "OK; OK");
@@ -164,7 +171,11 @@ fn an_uncached_read_only_script_is_cached_and_blocks_no_write() {
 #[test]
 fn a_running_script_moves_to_the_next_leader_and_does_not_delay_a_stop() {
     let (_shared, temp) = (shared(), tempfile::tempdir().unwrap());
-    let mut nodes = start(temp.path(), 3, &["--busy-reply-threshold", "500"]);
+    let mut nodes = start(
+        temp.path(),
+        3,
+        &["--busy-reply-threshold", "500", QUICK_TIMEOUTS],
+    );
     let first = leader(&nodes);
     let [mut caller, mut operator] = [(); 2].map(|()| follower(&nodes).client());
     caller.say(ENDLESS);

@@ -3,7 +3,9 @@
 use std::time::Duration;
 
 use kvd::resp::Reply;
-use kvd_tests::{Node, assert_equal_replicas, cluster, leader, shared, until};
+use kvd_tests::{
+    Node, QUICK_TIMEOUTS, assert_equal_replicas, cluster, cluster_with, leader, shared, until,
+};
 
 #[test]
 fn a_forwarded_transaction_returns_per_command_errors() {
@@ -34,7 +36,7 @@ fn a_forwarded_transaction_returns_per_command_errors() {
 fn a_watched_key_is_watched_across_a_failover() {
     let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
-    let mut nodes = cluster(temp.path(), &["redb", "redb", "redb"]);
+    let mut nodes = cluster_with(temp.path(), &["redb", "redb", "redb"], &[QUICK_TIMEOUTS]);
     for changed in [false, true] {
         let first = leader(&nodes);
         let (one, other) = ((first + 1) % 3, (first + 2) % 3);
@@ -66,8 +68,8 @@ fn a_watched_key_is_watched_across_a_failover() {
 fn the_next_leader_finishes_an_interrupted_join() {
     let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
-    let mut nodes = cluster(temp.path(), &["redb", "redb", "redb"]);
-    nodes.push(Node::new(temp.path(), "node3", "redb"));
+    let mut nodes = cluster_with(temp.path(), &["redb", "redb", "redb"], &[QUICK_TIMEOUTS]);
+    nodes.push(Node::new(temp.path(), "node3", "redb").with(&[QUICK_TIMEOUTS]));
     nodes[3].start();
     let first = leader(&nodes[..3]);
     let (one, other) = ((first + 1) % 3, (first + 2) % 3);

@@ -1,6 +1,6 @@
 //! The commands that are pipelined behind a push, or behind a blocking pop.
 
-use kvd_tests::{Client, cluster_with, shared};
+use kvd_tests::{Client, cluster, shared};
 
 use super::blocking::blocked;
 use crate::dialogue::{Dialogue as _, shown};
@@ -66,7 +66,7 @@ fn a_pipeline_does_not_pass_the_workers_that_it_wakes() {
     let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
     let mut wrong = Vec::new();
-    for node in &cluster_with(temp.path(), &["redb"; 2], &["--election-timeout=5s"]) {
+    for node in &cluster(temp.path(), &["redb"; 2]) {
         let role = node.info("raft_role").unwrap();
         let mut producer = node.client();
         for (wait, pipeline, expected) in PIPELINES {
@@ -94,7 +94,7 @@ fn a_pipeline_does_not_pass_the_workers_that_it_wakes() {
 fn a_change_of_permissions_during_a_pop_reaches_the_commands_behind_it() {
     let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
-    for node in &cluster_with(temp.path(), &["redb"; 2], &["--election-timeout=5s"]) {
+    for node in &cluster(temp.path(), &["redb"; 2]) {
         let mut admin = node.client();
         for (before, change, replies) in [
             ("~k", "+set +get", "OK; v"),

@@ -2,7 +2,7 @@
 
 use kvd::resp::Reply;
 use kvd_tests::http::{get, listening};
-use kvd_tests::{Node, alone, done, join, leader, shared, until};
+use kvd_tests::{Node, done, join, leader, shared, until};
 use serde_json::Value;
 
 /// More keys than a member flushes without a turn.
@@ -37,7 +37,7 @@ fn large_checkpoints(nodes: &[Node]) -> Vec<String> {
 
 #[test]
 fn members_checkpoint_in_turn_and_pass_over_one_that_hangs() {
-    let (_alone, temp) = (alone(), tempfile::tempdir().unwrap());
+    let (_shared, temp) = (shared(), tempfile::tempdir().unwrap());
     let flags = ["--log-level=debug", "--election-timeout=1s"];
     let mut nodes =
         ["node0", "node1", "node2"].map(|name| Node::new(temp.path(), name, "redb").with(&flags));

@@ -4,11 +4,10 @@ use std::path::Path;
 
 use kvd::resp::Reply;
 use kvd_plugin_api::space::allocated_bytes;
-use kvd_tests::{
-    Node, alone, assert_equal_replicas, cluster, done, join, refused, shared, text, until,
-};
+use kvd_tests::{Node, assert_equal_replicas, cluster, done, join, refused, shared, text, until};
 
 use crate::preload::preload;
+use crate::slow::delays::{HANG, delay, delayable, release};
 
 const MIB: u64 = 1 << 20;
 
@@ -57,7 +56,7 @@ fn assert_has_key_0(node: &Node) {
 
 #[test]
 fn space_is_reclaimed_after_delete_expiry_or_overwrite() {
-    let _alone = alone();
+    let _shared = shared();
     let remove_by = |backend, command, args: &[&[u8]]| {
         let temp = tempfile::tempdir().unwrap();
         let mut nodes = cluster(temp.path(), &[backend]);
@@ -81,7 +80,7 @@ fn space_is_reclaimed_after_delete_expiry_or_overwrite() {
 
 #[test]
 fn members_compact_in_turn_under_traffic_and_lose_nothing() {
-    let _alone = alone();
+    let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
     let nodes = cluster(temp.path(), &["redb", "fjall", "files"]);
     load(&nodes);
@@ -141,17 +140,22 @@ fn a_kill_during_a_compaction_loses_nothing() {
     let _shared = shared();
     for backend in ["redb", "fjall"] {
         let temp = tempfile::tempdir().unwrap();
-        let mut nodes = cluster(temp.path(), &[backend]);
+        let mut nodes = [delayable(Node::new(temp.path(), "node0", backend))];
+        nodes[0].start();
         load(&nodes);
         let node = &mut nodes[0];
         let (digest, mut client) = (node.digest(), node.client());
-        for _ in 0..100 {
-            client.send(&["COMPACT"]).unwrap();
-        }
+        until("the data is durable", || {
+            node.info_number("backend_durable_behind") == 0
+        });
+        // The compaction can write its new files, but cannot finish.
+        delay(node, "sync", HANG, "groups/0/engine");
+        client.send(&["COMPACT"]).unwrap();
         until("a compaction runs", || {
             node.info_number("backend_compacting") == 1
         });
         node.kill();
+        release(node);
         node.start();
         assert_has_key_0(node);
         assert_eq!(node.digest(), digest);
@@ -185,7 +189,7 @@ fn on_small_volume(root: &Path, name: &str, backend: &str) -> Node {
 
 #[test]
 fn a_cluster_filled_by_short_commands_recovers_after_flushall() {
-    let _alone = alone();
+    let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
     let mut nodes = [("node0", "redb"), ("node1", "fjall"), ("node2", "redb")]
         .map(|(name, backend)| on_small_volume(temp.path(), name, backend));
@@ -231,7 +235,7 @@ fn filled_volume(root: &Path, backend: &str) -> (Node, usize) {
 
 #[test]
 fn a_full_volume_refuses_writes_and_takes_them_again_after_deletes() {
-    let _alone = alone();
+    let _shared = shared();
     let fill_and_delete = |backend, flush_all| {
         let temp = tempfile::tempdir().unwrap();
         let (node, keys) = filled_volume(temp.path(), backend);

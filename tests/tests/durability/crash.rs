@@ -2,7 +2,9 @@
 
 use kvd::resp::Reply;
 use kvd_tests::writes::{Writes, survive};
-use kvd_tests::{Node, cluster, cluster_with, is_soak, leader, shared, until, variants};
+use kvd_tests::{
+    Node, QUICK_TIMEOUTS, cluster, cluster_with, is_soak, leader, shared, until, variants,
+};
 
 /// Rounds of each kind of crash.
 fn rounds() -> usize {
@@ -48,7 +50,7 @@ fn crash_one(backend: &str) {
 
 fn crash_three(backends: &[&str]) {
     let temp = tempfile::tempdir().unwrap();
-    let mut nodes = cluster(temp.path(), backends);
+    let mut nodes = cluster_with(temp.path(), backends, &[QUICK_TIMEOUTS]);
     let writes = Writes::default();
     for _ in 0..rounds() {
         survive(&mut nodes, &writes, kill_the_leader);
@@ -118,7 +120,13 @@ fn a_definitely_refused_write_is_never_applied() {
     let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
     // A writer that is disconnected goes on to a paused node, and is never refused there.
-    let flags = ["--hold", "50", "--disconnect-when-cut-off", "no"];
+    let flags = [
+        "--hold",
+        "50",
+        "--disconnect-when-cut-off",
+        "no",
+        QUICK_TIMEOUTS,
+    ];
     let mut nodes = cluster_with(temp.path(), &["redb"; 3], &flags);
     let writes = Writes::default();
     for _ in 0..rounds() {

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use kvd::exit;
 use kvd::resp::Reply;
 use kvd_tests::writes::{Writes, survive};
-use kvd_tests::{Client, Node, join, leader, shared, until, variants};
+use kvd_tests::{Client, Node, QUICK_TIMEOUTS, join, leader, shared, until, variants};
 
 use crate::preload::preload;
 
@@ -80,7 +80,9 @@ fn a_single_node_stops_on_a_log_error_and_loses_nothing() {
 /// A cluster on these engines, whose disks can fail.
 fn cluster(root: &Path, backends: [&str; 3]) -> Vec<Node> {
     let nodes = backends.iter().enumerate();
-    let node = |(n, backend): (usize, &&str)| fallible(root, &format!("node{n}"), backend);
+    let node = |(n, backend): (usize, &&str)| {
+        fallible(root, &format!("node{n}"), backend).with(&[QUICK_TIMEOUTS])
+    };
     let mut nodes: Vec<Node> = nodes.map(node).collect();
     join(&mut nodes);
     nodes

@@ -6,7 +6,9 @@ use std::time::Duration;
 
 use kvd::exit;
 use kvd::resp::Reply;
-use kvd_tests::{Node, alone, done, join, kvd, leader, pause, refused, shared, text, until};
+use kvd_tests::{
+    Node, QUICK_TIMEOUTS, done, join, kvd, leader, pause, refused, shared, text, until,
+};
 use rustix::fs::{CWD, RenameFlags, renameat_with};
 
 use crate::dialogue::Dialogue as _;
@@ -85,7 +87,7 @@ fn fill(node: &Node, megabytes: usize) {
 
 #[test]
 fn the_runbook_undoes_a_flushall_and_rebuilds_a_lost_cluster() {
-    let _alone = alone();
+    let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
     let mut nodes = ["a", "b", "c"].map(|name| archiving(temp.path(), name, &[]));
     let archive = text(&temp.path().join("archive")).to_owned();
@@ -294,9 +296,13 @@ fn a_lost_or_damaged_piece_is_named_and_nothing_is_restored() {
 
 #[test]
 fn an_outage_leaves_a_gap_only_beyond_the_backlog() {
-    let _alone = alone();
+    let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
-    let flags = ["--max-log-bytes=1mb", "--archive-max-backlog=8mb"];
+    let flags = [
+        "--max-log-bytes=1mb",
+        "--archive-max-backlog=8mb",
+        QUICK_TIMEOUTS,
+    ];
     let mut nodes = ["a", "b", "c"].map(|name| archiving(temp.path(), name, &flags));
     let archive = temp.path().join("archive");
     join(&mut nodes);
@@ -353,7 +359,7 @@ fn an_outage_leaves_a_gap_only_beyond_the_backlog() {
 
 #[test]
 fn a_follower_archives_the_entries_that_a_new_leader_lacks() {
-    let _alone = alone();
+    let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
     let mut nodes = ["a", "b"].map(|name| archiving(temp.path(), name, &["--max-log-bytes=1mb"]));
     let archive = temp.path().join("archive");

@@ -7,8 +7,8 @@ use std::sync::mpsc::{self, Receiver};
 use kvd_core::rdb::export::ChecksumWriter;
 use kvd_tests::importer::Importer;
 use kvd_tests::{
-    Node, PATIENCE, assert_equal_replicas, cluster, done, free_port, join, kvd, leader, request,
-    shared, text, until,
+    Node, PATIENCE, QUICK_TIMEOUTS, assert_equal_replicas, cluster, cluster_with, done, free_port,
+    join, kvd, leader, request, shared, text, until,
 };
 
 use crate::dialogue::{Dialogue as _, shown};
@@ -259,8 +259,11 @@ fn staged_keys_survive_a_snapshot_transfer_a_failover_and_a_restart() {
     let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
     let flags = ["--max-log-bytes", "100000", "--follower-writes", "redirect"];
-    let mut nodes =
-        [0, 1, 2].map(|n| Node::new(temp.path(), &format!("node{n}"), "redb").with(&flags));
+    let mut nodes = [0, 1, 2].map(|n| {
+        Node::new(temp.path(), &format!("node{n}"), "redb")
+            .with(&[QUICK_TIMEOUTS])
+            .with(&flags)
+    });
     join(&mut nodes);
     let old = leader(&nodes);
     let (late, other) = ((old + 1) % 3, (old + 2) % 3);
@@ -346,7 +349,7 @@ fn abort_restores_writes_and_expiry_after_a_dead_import() {
 fn the_importer_gets_no_stale_reply_where_reads_are_local() {
     let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
-    let mut nodes = cluster(temp.path(), &["redb"; 2]);
+    let mut nodes = cluster_with(temp.path(), &["redb"; 2], &[QUICK_TIMEOUTS]);
     assert_equal_replicas(&nodes);
     let old = leader(&nodes);
     nodes[old].kill();

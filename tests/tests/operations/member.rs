@@ -1,12 +1,12 @@
 //! `kvd member`.
 
 use kvd::exit;
-use kvd_tests::{Node, alone, done, refused, until};
+use kvd_tests::{Node, done, refused, shared, until};
 use serde_json::Value;
 
 #[test]
 fn members_are_added_promoted_and_removed() {
-    let _alone = alone();
+    let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
     let [a, b] = ["a", "b"].map(|name| {
         let mut node = Node::new(temp.path(), name, "memory");

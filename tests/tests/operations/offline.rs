@@ -8,7 +8,8 @@ use std::process::Command;
 use kvd::exit;
 use kvd::resp::Reply;
 use kvd_tests::{
-    Node, assert_equal_replicas, built, cluster, done, kvd, refused, shared, text, until, variants,
+    Node, QUICK_TIMEOUTS, assert_equal_replicas, built, cluster, cluster_with, done, kvd, refused,
+    shared, text, until, variants,
 };
 
 /// The value after a name in what `kvd data verify` and its like print.
@@ -181,7 +182,7 @@ fn a_survivor_can_force_a_new_cluster_after_quorum_loss() {
     for backend in variants(&["redb", "memory"], &["sled", "fjall"]) {
         let root = temp.path().join(backend);
         fs::create_dir(&root).unwrap();
-        let mut nodes = cluster(&root, &[backend, backend, backend]);
+        let mut nodes = cluster_with(&root, &[backend, backend, backend], &[QUICK_TIMEOUTS]);
         fill(&nodes[0], 0, 30);
         let digest = assert_equal_replicas(&nodes);
         for node in &mut nodes {
@@ -205,7 +206,7 @@ fn a_survivor_can_force_a_new_cluster_after_quorum_loss() {
         let mut client = nodes[1].client();
         let joined = client.call(&["JOIN", "node0", &nodes[0].raft_addr()]);
         assert!(joined.is_error(), "{joined:?}");
-        let mut empty = Node::new(&root, "node3", backend);
+        let mut empty = Node::new(&root, "node3", backend).with(&[QUICK_TIMEOUTS]);
         empty.start();
         let joined = client.call(&["JOIN", "node3", &empty.raft_addr()]);
         assert_eq!(joined, Reply::Ok);
@@ -351,7 +352,11 @@ fn log_tools_distinguish_corruption_from_a_torn_tail_and_repair_on_request() {
 fn a_member_whose_log_was_shortened_does_not_vote() {
     let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
-    let mut nodes = cluster(temp.path(), &["memory", "memory", "memory"]);
+    let mut nodes = cluster_with(
+        temp.path(),
+        &["memory", "memory", "memory"],
+        &[QUICK_TIMEOUTS],
+    );
     fill(&nodes[0], 0, 20);
     assert_equal_replicas(&nodes);
     nodes[2].kill();

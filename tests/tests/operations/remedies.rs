@@ -1,13 +1,14 @@
 //! Errors about the cluster name their remedy.
 
 use kvd::resp::Reply;
-use kvd_tests::{Node, join, shared};
+use kvd_tests::{Node, QUICK_TIMEOUTS, join, shared};
 
 #[test]
 fn join_with_a_client_port_and_a_read_without_quorum_name_the_remedy() {
     let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
-    let node = |name| Node::new(temp.path(), name, "memory").with(&["--hold", "1500"]);
+    let node =
+        |name| Node::new(temp.path(), name, "memory").with(&["--hold", "1500", QUICK_TIMEOUTS]);
     let mut nodes = ["node0", "node1"].map(node);
     join(&mut nodes);
     let mut client = nodes[0].client();

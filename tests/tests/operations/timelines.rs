@@ -7,7 +7,8 @@ use std::path::Path;
 use kvd::exit;
 use kvd::resp::Reply;
 use kvd_tests::{
-    Node, copy_folder, done, env_number, join, leader, refused, rounds, shared, text, until,
+    Node, QUICK_TIMEOUTS, copy_folder, done, env_number, join, leader, refused, rounds, shared,
+    text, until,
 };
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
@@ -81,7 +82,11 @@ fn rolled_back(members: usize, flags: &[&str], debits: usize) {
     let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
     let (root, names) = (temp.path(), ["a", "b", "c"]);
-    let mut nodes = Vec::from_iter(names[..members].iter().map(|it| archiving(root, it, flags)));
+    let mut nodes = Vec::from_iter(
+        names[..members]
+            .iter()
+            .map(|it| archiving(root, it, flags).with(&[QUICK_TIMEOUTS])),
+    );
     join(&mut nodes);
     write(&nodes, 1, &["SET", "balance", "100"]);
     let shared_entry = archived(&nodes[leader(&nodes)]).to_string();
@@ -193,7 +198,8 @@ fn random_rollbacks_and_failovers_restore_only_states_that_existed() {
     println!("KVD_SEED={seed}");
     let (temp, mut random) = (tempfile::tempdir().unwrap(), StdRng::seed_from_u64(seed));
     let root = temp.path();
-    let mut nodes = ["a", "b", "c"].map(|it| archiving(root, it, &["--max-log-bytes=1mb"]));
+    let mut nodes =
+        ["a", "b", "c"].map(|it| archiving(root, it, &["--max-log-bytes=1mb", QUICK_TIMEOUTS]));
     join(&mut nodes);
     let (mut states, mut copies, mut abandoned) = (BTreeSet::new(), 0, BTreeSet::new());
     let filler = "v".repeat(600_000);

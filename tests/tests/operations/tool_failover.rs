@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize};
 use std::thread;
 
 use kvd_tests::shards::{even, start, status};
-use kvd_tests::{Node, done, join, leader, shared, text, until};
+use kvd_tests::{Node, QUICK_TIMEOUTS, done, join, leader, shared, text, until};
 
 use super::archive::{archived, archiving};
 use crate::dialogue::Dialogue as _;
@@ -105,7 +105,8 @@ impl Relay {
 
 /// Three members with the keys `a`, `b` and `c`.
 fn filled(root: &Path, flags: &[&str]) -> [Node; 3] {
-    let mut nodes = [0, 1, 2].map(|n| archiving(root, &format!("node{n}"), flags));
+    let mut nodes =
+        [0, 1, 2].map(|n| archiving(root, &format!("node{n}"), flags).with(&[QUICK_TIMEOUTS]));
     join(&mut nodes);
     nodes[0].client().asks("MSET a 1 b 2 c 3", "OK");
     nodes
@@ -185,7 +186,10 @@ fn an_export_starts_again_on_another_member() {
 #[test]
 fn a_shard_is_added_and_removed_once() {
     let (_shared, temp) = (shared(), tempfile::tempdir().unwrap());
-    let (mut nodes, new) = (start(temp.path(), 0, 3, &[]), start(temp.path(), 1, 1, &[]));
+    let (mut nodes, new) = (
+        start(temp.path(), 0, 3, &[QUICK_TIMEOUTS]),
+        start(temp.path(), 1, 1, &[QUICK_TIMEOUTS]),
+    );
     let count = |nodes: &[Node]| status(&nodes[leader(nodes)]).shards.len();
     // The check before it has four words.
     let relay = Relay::at("*3\r\n$5\r\nSHARD\r\n$3\r\nADD");
@@ -200,9 +204,12 @@ fn a_shard_is_added_and_removed_once() {
 #[test]
 fn a_replacement_goes_on_with_another_member_of_the_new_cluster() {
     let (_shared, temp) = (shared(), tempfile::tempdir().unwrap());
-    let mut shards = even(temp.path(), 2, 1, &[]);
+    let mut shards = even(temp.path(), 2, 1, &[QUICK_TIMEOUTS]);
     shards[1][0].kill();
-    let (mut new, seed) = (start(temp.path(), 2, 3, &[]), shards[0][0].addr());
+    let (mut new, seed) = (
+        start(temp.path(), 2, 3, &[QUICK_TIMEOUTS]),
+        shards[0][0].addr(),
+    );
     // The checks before it have three and six words.
     let relay = Relay::at("*5\r\n$5\r\nSHARD\r\n$7\r\nREPLACE");
     let said = relay.run(

@@ -87,6 +87,7 @@ fn the_c_example_passes_plugin_check_with_zero_slack() {
 /// Both look like an incomplete record. Only the journal's synced length distinguishes them.
 #[test]
 fn the_c_example_refuses_corruption_and_truncates_a_torn_tail() {
+    // A process that another test spawns would briefly hold the journal's lock.
     let _alone = alone();
     let plugin = Plugin::load(journal()).unwrap();
     let temp = tempfile::tempdir().unwrap();

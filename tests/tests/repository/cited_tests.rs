@@ -37,10 +37,10 @@ fn gather(path: &Path, found: &mut BTreeSet<String>) {
     }
 }
 
-/// Names of injected bugs, as `simulation:NAME`.
-fn plants() -> BTreeSet<String> {
-    let text = fs::read_to_string(repository().join("tests/simulation/bugs.rs")).unwrap();
-    let all = text.split_once("pub(crate) const ALL").unwrap().1;
+/// The names in a constant list of the simulation, as `simulation:NAME`.
+fn simulated(file: &str, constant: &str) -> BTreeSet<String> {
+    let text = fs::read_to_string(repository().join("tests/simulation").join(file)).unwrap();
+    let all = text.split_once(&format!("const {constant}")).unwrap().1;
     let all = all.split_once("];").unwrap().0;
     let names = all.split('"').skip(1).step_by(2);
     names.map(|name| format!("simulation:{name}")).collect()
@@ -50,7 +50,9 @@ fn plants() -> BTreeSet<String> {
 /// Returns the number of these cells.
 fn check_citations(page: &str) -> usize {
     let page = fs::read_to_string(repository().join(page)).unwrap();
-    let known = &tests() | &plants();
+    let mut known = tests();
+    known.extend(simulated("bugs.rs", "ALL"));
+    known.extend(simulated("run.rs", "OPTIONS"));
     let mut count = 0;
     for table in page.replace("\\|", "").split("\n\n") {
         let mut rows = table.lines().filter(|line| line.starts_with('|'));

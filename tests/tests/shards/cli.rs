@@ -7,7 +7,9 @@ use kvd::exit;
 use kvd::resp::Reply;
 use kvd_tests::importer::Importer;
 use kvd_tests::shards::{Follower, add, even, start, status};
-use kvd_tests::{Node, built, done, join, kvd, leader, refused, shared, until, words};
+use kvd_tests::{
+    Node, QUICK_TIMEOUTS, built, done, join, kvd, leader, refused, shared, until, words,
+};
 
 use super::text;
 use crate::dialogue::Dialogue as _;
@@ -278,8 +280,11 @@ fn a_large_slot_stays_unless_it_is_forced() {
 #[test]
 fn a_shard_that_is_down_stops_only_the_commands_that_need_it() {
     let (_shared, temp) = (shared(), tempfile::tempdir().unwrap());
-    let mut shards = even(temp.path(), 2, 1, &[]);
-    let (first, mut spare) = (shards.remove(0).remove(0), start(temp.path(), 2, 1, &[]));
+    let mut shards = even(temp.path(), 2, 1, &[QUICK_TIMEOUTS]);
+    let (first, mut spare) = (
+        shards.remove(0).remove(0),
+        start(temp.path(), 2, 1, &[QUICK_TIMEOUTS]),
+    );
     add(&first, &spare[0]);
     spare[0].kill();
     says(&shard(&first, "list"), "shard2 down 0");
@@ -346,7 +351,7 @@ fn a_slow_rebalance_excludes_others_and_goes_on_after_any_signal() {
 #[test]
 fn a_rebalance_outlives_the_leaders_and_the_node_that_it_was_given() {
     let (_shared, temp) = (shared(), tempfile::tempdir().unwrap());
-    let mut shards = [0, 1].map(|n| start(temp.path(), n, 3, &[]));
+    let mut shards = [0, 1].map(|n| start(temp.path(), n, 3, &[QUICK_TIMEOUTS]));
     fill(&shards[0][0], 1000);
     add(&shards[0][0], &shards[1][0]);
     let leaders = [leader(&shards[0]), leader(&shards[1])];

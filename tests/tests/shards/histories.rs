@@ -10,7 +10,7 @@ use kvd::exit;
 use kvd::resp::Reply;
 use kvd_tests::http::{get, listening};
 use kvd_tests::shards::{Follower, add, even, move_slots, start, status};
-use kvd_tests::{Node, assert_error, pause, shared, until};
+use kvd_tests::{Node, QUICK_TIMEOUTS, assert_error, pause, shared, until};
 
 use super::cli::{refuses, says, shard};
 use super::replacement::copy_of;
@@ -181,7 +181,7 @@ fn a_shard_that_is_put_back_before_a_move_is_fenced_until_it_replaces_itself() {
 #[test]
 fn a_start_without_the_other_shards_serves_but_moves_nothing_until_they_have_answered() {
     let (_shared, temp) = (shared(), tempfile::tempdir().unwrap());
-    let mut shards = singles(temp.path(), 3, &[]);
+    let mut shards = singles(temp.path(), 3, &[QUICK_TIMEOUTS]);
     let put_back = snapshot_volume(&mut shards[0]);
     shards[0].client().asks("SET b 1; SHARD SYNC", "OK; []");
     shards[2].kill();
@@ -215,7 +215,7 @@ fn lose_disk(node: &mut Node, other: &Node, writes: &str, replies: &str) {
 #[test]
 fn a_shard_on_an_empty_disk_is_fenced_and_keeps_what_it_has_taken() {
     let (_shared, temp) = (shared(), tempfile::tempdir().unwrap());
-    let [first, mut second] = <[Node; 2]>::try_from(singles(temp.path(), 2, &[]))
+    let [first, mut second] = <[Node; 2]>::try_from(singles(temp.path(), 2, &[QUICK_TIMEOUTS]))
         .ok()
         .unwrap();
     second.client().asks("SET d lost", "OK");
@@ -257,7 +257,7 @@ fn a_shard_on_an_empty_disk_is_fenced_and_keeps_what_it_has_taken() {
 #[test]
 fn a_cluster_that_was_fenced_for_its_address_can_be_released_or_added() {
     let (_shared, temp) = (shared(), tempfile::tempdir().unwrap());
-    let [first, mut second] = [0, 1].map(|n| start(temp.path(), n, 1, &[]).remove(0));
+    let [first, mut second] = [0, 1].map(|n| start(temp.path(), n, 1, &[QUICK_TIMEOUTS]).remove(0));
     add(&first, &second);
     lose_disk(&mut second, &first, "SET a 1", "OK");
     first.pause();
@@ -329,8 +329,8 @@ fn an_empty_replacement_acknowledges_no_write_before_its_slots_are_claimed() {
 fn a_replaced_member_serves_nothing_after_its_start_even_without_a_quorum() {
     let (_shared, temp) = (shared(), tempfile::tempdir().unwrap());
     let (first, mut old) = (
-        start(temp.path(), 0, 1, &[]).remove(0),
-        start(temp.path(), 1, 2, &[]),
+        start(temp.path(), 0, 1, &[QUICK_TIMEOUTS]).remove(0),
+        start(temp.path(), 1, 2, &[QUICK_TIMEOUTS]),
     );
     add(&first, &old[0]);
     move_slots(&first, 8192, 16383, "shard1");
@@ -387,7 +387,7 @@ fn a_removal_that_races_with_a_move_either_succeeds_or_changes_nothing() {
 fn a_removal_never_succeeds_for_a_shard_that_has_received_slots_meanwhile() {
     let (_shared, temp) = (shared(), tempfile::tempdir().unwrap());
     let [owner, remover, target, slow] =
-        [0, 1, 2, 3].map(|n| start(temp.path(), n, 1, &[]).remove(0));
+        [0, 1, 2, 3].map(|n| start(temp.path(), n, 1, &[QUICK_TIMEOUTS]).remove(0));
     for node in [&remover, &target, &slow] {
         add(&owner, node);
     }

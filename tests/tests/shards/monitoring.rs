@@ -9,7 +9,8 @@ use kvd::resp::Reply;
 use kvd_tests::http::{get, listening};
 use kvd_tests::shards::{add, start};
 use kvd_tests::{
-    Client, Node, built, done, free_port, info_of, refused, repository, shared, text, until,
+    Client, Node, QUICK_TIMEOUTS, built, done, free_port, info_of, refused, repository, shared,
+    text, until,
 };
 use rustix::process::{Pid, Signal, kill_process};
 
@@ -20,7 +21,10 @@ use crate::dialogue::Dialogue as _;
 #[test]
 fn status_info_and_metrics_show_every_shard() {
     let (_shared, temp) = (shared(), tempfile::tempdir().unwrap());
-    let (mut first, port) = listening(Node::new(temp.path(), "node0", "redb"), "127.0.0.1");
+    let (mut first, port) = listening(
+        Node::new(temp.path(), "node0", "redb").with(&[QUICK_TIMEOUTS]),
+        "127.0.0.1",
+    );
     first.start();
     first.client().asks("SET a 1", "OK");
     let status = || done(&["status", "--addr", &first.addr()]);
@@ -29,7 +33,7 @@ fn status_info_and_metrics_show_every_shard() {
     }
     assert_eq!(first.info("shard_name"), None);
 
-    let mut second = start(temp.path(), 1, 1, &[]).remove(0);
+    let mut second = start(temp.path(), 1, 1, &[QUICK_TIMEOUTS]).remove(0);
     add(&first, &second);
     shard(&first, "move 12288-16383 --to shard1");
     until("all is well", || {
@@ -64,7 +68,7 @@ fn status_info_and_metrics_show_every_shard() {
 #[test]
 fn a_move_that_cannot_end_is_shown() {
     let (_shared, temp) = (shared(), tempfile::tempdir().unwrap());
-    let [first, second] = [0, 1].map(|n| start(temp.path(), n, 1, &[]).remove(0));
+    let [first, second] = [0, 1].map(|n| start(temp.path(), n, 1, &[QUICK_TIMEOUTS]).remove(0));
     add(&first, &second);
     let _client = hang_target(&first, &second, "");
     says(

@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering::SeqCst;
 use kvd::keyspace::slot;
 use kvd::resp::Reply;
 use kvd_tests::shards::{Follower, add, even, move_slots, start, status};
-use kvd_tests::{Node, assert_equal_replicas, assert_error, shared, until};
+use kvd_tests::{Node, QUICK_TIMEOUTS, assert_equal_replicas, assert_error, shared, until};
 
 use super::{hang_target, move_key, moved, text};
 use crate::dialogue::{Dialogue as _, shown};
@@ -331,7 +331,7 @@ fn keys_expire_on_their_new_shard() {
 fn a_key_that_expires_while_frozen_is_removed_after_an_abort() {
     let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
-    let [first, second] = [0, 1].map(|n| start(temp.path(), n, 1, &[]).remove(0));
+    let [first, second] = [0, 1].map(|n| start(temp.path(), n, 1, &[QUICK_TIMEOUTS]).remove(0));
     add(&first, &second);
     // Removing the second key takes the shard's expiry past the first.
     let mut client = first.client();

@@ -2,7 +2,7 @@
 
 use kvd::resp::Reply;
 use kvd_tests::shards::{Follower, add, even, move_slots, start, status};
-use kvd_tests::{Node, assert_error, join, leader, shared, until};
+use kvd_tests::{Node, QUICK_TIMEOUTS, assert_error, join, leader, shared, until};
 
 use super::{move_key, moved, text};
 use crate::dialogue::{Dialogue as _, shown};
@@ -60,7 +60,10 @@ fn a_shard_serves_its_own_slots_and_redirects_the_others() {
 fn every_node_describes_all_shards_and_follows_their_leaders() {
     let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
-    let (first, mut second) = (start(temp.path(), 0, 1, &[]), start(temp.path(), 1, 3, &[]));
+    let (first, mut second) = (
+        start(temp.path(), 0, 1, &[QUICK_TIMEOUTS]),
+        start(temp.path(), 1, 3, &[QUICK_TIMEOUTS]),
+    );
     assert_eq!(add(&first[0], &second[1]), "shard1");
     move_slots(&first[0], 100, 16383, "shard1");
     // A follower passes the command on.

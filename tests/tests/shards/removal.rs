@@ -3,7 +3,7 @@
 use kvd::exit;
 use kvd::resp::Reply;
 use kvd_tests::shards::{add, even, start, status};
-use kvd_tests::{Node, assert_error, shared, until};
+use kvd_tests::{Node, QUICK_TIMEOUTS, assert_error, shared, until};
 
 use super::cli::{refuses, says, shard, slot_counts};
 use super::hang_target;
@@ -42,7 +42,7 @@ fn nothing_moves_unless_every_target_can_take_its_part() {
 #[test]
 fn shards_without_slots_are_removed_while_several_are_down() {
     let (_shared, temp) = (shared(), tempfile::tempdir().unwrap());
-    let mut nodes = [0, 1, 2, 3].map(|n| start(temp.path(), n, 1, &[]).remove(0));
+    let mut nodes = [0, 1, 2, 3].map(|n| start(temp.path(), n, 1, &[QUICK_TIMEOUTS]).remove(0));
     for new in &nodes[1..] {
         add(&nodes[0], new);
     }
@@ -58,7 +58,7 @@ fn shards_without_slots_are_removed_while_several_are_down() {
 fn a_target_is_removed_only_once_its_move_is_aborted_and_then_drops_its_copy() {
     let (_shared, temp) = (shared(), tempfile::tempdir().unwrap());
     let [mut first, mut second, third] =
-        [0, 1, 2].map(|n| start(temp.path(), n, 1, &["--hold=120s"]).remove(0));
+        [0, 1, 2].map(|n| start(temp.path(), n, 1, &["--hold=120s", QUICK_TIMEOUTS]).remove(0));
     add(&first, &second);
     add(&first, &third);
     hang_target(&first, &second, "frozen");

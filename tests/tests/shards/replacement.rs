@@ -4,7 +4,7 @@ use std::path::Path;
 
 use kvd::resp::Reply;
 use kvd_tests::shards::{Follower, even, start, status};
-use kvd_tests::{Node, assert_error, done, shared, text, until};
+use kvd_tests::{Node, QUICK_TIMEOUTS, assert_error, done, shared, text, until};
 
 use super::{move_key, moved};
 use crate::dialogue::{Dialogue as _, shown};
@@ -24,7 +24,7 @@ pub(super) fn copy_of(node: &Node, root: &Path, name: &str) -> Node {
 fn a_restored_shard_serves_only_the_slots_that_are_still_its_own() {
     let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
-    let mut shards = even(temp.path(), 2, 1, &[]);
+    let mut shards = even(temp.path(), 2, 1, &[QUICK_TIMEOUTS]);
     let (mut original, first) = (shards[1].remove(0), &shards[0][0]);
     original.client().asks("SET a kept; SET d old", "OK; OK");
     let mut copy = copy_of(&original, temp.path(), "copy");

@@ -5,7 +5,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use kvd::resp::Reply;
-use kvd_tests::{Node, alone, shared, until};
+use kvd_tests::{Node, shared, until};
 
 use super::delays::{HANG, delay, delayable, release};
 use crate::dialogue::Dialogue as _;
@@ -15,12 +15,7 @@ const KEYS: usize = 2000;
 /// A node that has found its reads slow. Each key has a page of its own, and few are in any cache.
 /// `writes` also run for each key, with `#` for its number and `_` for a long value.
 fn cold_node(root: &Path, writes: &[&str]) -> Node {
-    let flags = [
-        "--backend-opt",
-        "cache_size=1MiB",
-        "--election-timeout",
-        "5000",
-    ];
+    let flags = ["--backend-opt", "cache_size=1MiB"];
     let mut node = delayable(Node::new(root, "node0", "redb").with(&flags));
     node.start();
     let (mut client, value) = (node.client(), "x".repeat(3000));
@@ -63,7 +58,7 @@ fn reads_in_flight(node: &Node) -> usize {
 
 #[test]
 fn the_keys_of_a_read_or_a_write_are_fetched_together_while_cached_keys_are_served() {
-    let (_alone, temp) = (alone(), tempfile::tempdir().unwrap());
+    let (_shared, temp) = (shared(), tempfile::tempdir().unwrap());
     let node = cold_node(temp.path(), &[]);
     let (mut cold, mut hot) = (node.client(), node.client());
     for request in [on_keys("EXISTS", 0..30), on_keys("DEL", 100..130)] {
@@ -78,13 +73,12 @@ fn the_keys_of_a_read_or_a_write_are_fetched_together_while_cached_keys_are_serv
 
 #[test]
 fn a_backup_overlaps_its_reads_and_has_every_key() {
-    let (_alone, temp) = (alone(), tempfile::tempdir().unwrap());
+    let (_shared, temp) = (shared(), tempfile::tempdir().unwrap());
     let node = cold_node(temp.path(), &[]);
     let file = temp.path().join("backup");
     let (file, addr) = (kvd_tests::text(&file), node.addr());
-    std::thread::scope(|scope| {
-        scope.spawn(|| kvd_tests::done(&["snapshot", "save", file, "--addr", &addr]));
-        until("many reads are in flight", || reads_in_flight(&node) >= 8);
+    overlapping(&node, "the backup", 8, || {
+        kvd_tests::done(&["snapshot", "save", file, "--addr", &addr])
     });
     let mut copy = Node::new(temp.path(), "copy", "redb");
     kvd_tests::done(&["snapshot", "restore", file, kvd_tests::text(&copy.dir)]);
@@ -92,14 +86,20 @@ fn a_backup_overlaps_its_reads_and_has_every_key() {
     assert_eq!(copy.client().run("DBSIZE"), Reply::Int(KEYS as i64 + 1));
 }
 
-/// Runs `work`, of which some part must have many reads in flight.
-fn overlapping<T: Send>(node: &Node, what: &str, work: impl FnOnce() -> T + Send) -> T {
-    delay(node, "read", Duration::from_millis(10), "node0");
+/// Runs `work`, of which some part must have this many `reads` in flight.
+fn overlapping<T: Send>(
+    node: &Node,
+    what: &str,
+    reads: usize,
+    work: impl FnOnce() -> T + Send,
+) -> T {
+    delay(node, "read", Duration::from_millis(50), "node0");
     std::thread::scope(|scope| {
         let work = scope.spawn(work);
-        while reads_in_flight(node) < 4 {
-            assert!(!work.is_finished(), "{what} has read one page at a time");
-        }
+        until(&format!("{what} has {reads} reads in flight"), || {
+            assert!(!work.is_finished(), "{what} has overlapped too few reads");
+            reads_in_flight(node) >= reads
+        });
         release(node);
         work.join().unwrap()
     })
@@ -107,7 +107,7 @@ fn overlapping<T: Send>(node: &Node, what: &str, work: impl FnOnce() -> T + Send
 
 #[test]
 fn results_and_ranges_overlap_their_reads_and_equal_those_of_a_quick_disk() {
-    let (_alone, temp) = (alone(), tempfile::tempdir().unwrap());
+    let (_shared, temp) = (shared(), tempfile::tempdir().unwrap());
     let writes = [
         "FT.CREATE i PREFIX 1 d SCHEMA n NUMERIC",
         "HSET d# n # text _",
@@ -122,17 +122,17 @@ fn results_and_ranges_overlap_their_reads_and_equal_those_of_a_quick_disk() {
         "LRANGE long 0 300",
     ] {
         let mut client = node.client();
-        let cold = overlapping(&node, request, || client.run(request));
+        let cold = overlapping(&node, request, 4, || client.run(request));
         assert!(!cold.is_error() && cold == client.run(request), "{request}");
     }
 }
 
 #[test]
 fn a_fill_overlaps_its_reads_and_finds_every_document() {
-    let (_alone, temp) = (alone(), tempfile::tempdir().unwrap());
+    let (_shared, temp) = (shared(), tempfile::tempdir().unwrap());
     let node = cold_node(temp.path(), &["HSET d# text #___"]);
     let mut client = node.client();
-    let found = overlapping(&node, "the fill", || {
+    let found = overlapping(&node, "the fill", 4, || {
         client.asks("FT.CREATE i PREFIX 1 d SCHEMA text TAG", "OK");
         client.run("FT.SEARCH i * LIMIT 0 0 TIMEOUT 0")
     });

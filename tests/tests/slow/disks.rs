@@ -7,14 +7,16 @@ use kvd::exit;
 use kvd::resp::Reply;
 use kvd_tests::http::{get, listening};
 use kvd_tests::{
-    Client, Node, alone, assert_equal_replicas, join, leader, pause, shared, text, until,
+    Client, Node, QUICK_TIMEOUTS, assert_equal_replicas, join, leader, pause, shared, text, until,
 };
 
 use super::delays::{HANG, delay, delayable, release};
 
 /// Three members whose disks can be delayed, and their HTTP ports.
 pub(crate) fn members(root: &Path, flags: &[&str]) -> (Vec<Node>, Vec<u16>) {
-    let node = |n| delayable(Node::new(root, &format!("node{n}"), "redb")).with(flags);
+    let node = |n| {
+        delayable(Node::new(root, &format!("node{n}"), "redb").with(&[QUICK_TIMEOUTS])).with(flags)
+    };
     let (mut nodes, ports): (Vec<_>, _) = (0..3).map(|n| listening(node(n), "127.0.0.1")).unzip();
     join(&mut nodes);
     assert_equal_replicas(&nodes);
@@ -137,7 +139,7 @@ fn while_all_logs_hang_each_member_says_so_and_acknowledges_nothing() {
 fn a_sole_member_keeps_its_clients_during_a_hang_and_still_stops_on_request() {
     let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
-    let mut node = delayable(Node::new(temp.path(), "node", "redb"));
+    let mut node = delayable(Node::new(temp.path(), "node", "redb").with(&[QUICK_TIMEOUTS]));
     node.start();
     let mut client = node.client();
     hang(&node, "sync", "");
@@ -265,7 +267,7 @@ fn a_hung_read_of_the_engine_stops_only_the_members_that_have_it() {
 
 #[test]
 fn the_long_checkpoint_of_a_large_command_is_no_hang() {
-    let _alone = alone();
+    let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
     let (nodes, _) = members(temp.path(), &["--maxmemory", "64mb"]);
     let head = &nodes[leader(&nodes)];

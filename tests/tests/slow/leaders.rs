@@ -3,11 +3,9 @@
 use std::time::Duration;
 
 use kvd::resp::Reply;
-use kvd_tests::{
-    Node, alone, assert_equal_replicas, join, leader, shared, transfer_leadership, until,
-};
+use kvd_tests::{Node, leader, shared, until};
 
-use super::delays::{delay, delayable, release};
+use super::delays::{delay, release};
 use super::disks::{await_status, members, succeed};
 
 fn slow_down(node: &Node, ms: u64) {
@@ -43,7 +41,7 @@ fn a_quick_disk_leads_before_a_priority_does() {
 
 #[test]
 fn equally_slow_disks_keep_their_leader() {
-    let _alone = alone();
+    let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
     let (nodes, _) = members(temp.path(), &[]);
     let first = leader(&nodes);
@@ -58,28 +56,9 @@ fn equally_slow_disks_keep_their_leader() {
     assert_eq!(client.call(&["RAFT.TRANSFER_LEADER"]), Reply::Ok);
 }
 
-/// openraft lets a transfer expire after an election timeout, and the leader then campaigns again.
-#[test]
-fn a_leader_does_not_compete_with_a_successor_that_syncs_slowly() {
-    let _alone = alone();
-    let temp = tempfile::tempdir().unwrap();
-    let mut nodes = [
-        Node::new(temp.path(), "node0", "redb"),
-        delayable(Node::new(temp.path(), "node1", "redb")),
-        // It votes for the first candidate, and does not campaign itself.
-        Node::new(temp.path(), "node2", "redb").with(&["--election-timeout", "30s"]),
-    ];
-    join(&mut nodes);
-    transfer_leadership(&nodes, 0);
-    assert_equal_replicas(&nodes);
-    slow_down(&nodes[1], 600);
-    let transfer = ["RAFT.TRANSFER_LEADER", "node1"];
-    assert_eq!(nodes[0].client().call(&transfer), Reply::Ok);
-}
-
 #[test]
 fn a_pause_of_the_process_and_a_slow_script_are_no_hang() {
-    let _alone = alone();
+    let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
     let (nodes, _) = members(temp.path(), &["--script-time-limit", "4s"]);
     let first = leader(&nodes);

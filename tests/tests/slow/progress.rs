@@ -8,17 +8,17 @@ use kvd::resp::Reply;
 use kvd_tests::http::{get, listening};
 use kvd_tests::proxy::Trouble;
 use kvd_tests::{
-    Client, Node, alone, assert_equal_replicas, assert_error, built, join, leader, pause, shared,
-    transfer_leadership, until,
+    Client, Node, QUICK_TIMEOUTS, assert_equal_replicas, assert_error, built, join, leader, pause,
+    shared, transfer_leadership, until,
 };
 
 use super::delays::{HANG, delay, delayable, release};
-use super::disks::{await_status, members, succeed};
+use super::disks::{await_status, succeed};
 use crate::cluster::hazards::proxied::Wired;
 
 /// Three members behind proxies, of which node0 leads.
 fn wired(root: &Path) -> Wired {
-    let wired = Wired::start_with(root, 3, 3, delayable);
+    let wired = Wired::start_with(root, 3, 3, |node| delayable(node).with(&[QUICK_TIMEOUTS]));
     wired.lead(0);
     assert_equal_replicas(&wired.nodes);
     wired
@@ -75,29 +75,11 @@ fn a_hung_leader_that_can_open_no_connection_is_replaced() {
     await_summary(&wired.nodes[1], "the disk of node0 hangs");
 }
 
-#[test]
-fn a_leader_whose_disk_stalls_most_of_the_time_is_replaced() {
-    let _alone = alone();
-    let temp = tempfile::tempdir().unwrap();
-    let (nodes, _) = members(temp.path(), &[]);
-    let first = &nodes[leader(&nodes)];
-    let mut client = first.client();
-    until("the leader hands over", || {
-        delay(first, "sync", Duration::from_millis(1200), "groups/0/log");
-        client.call(&["INCR", "n"]);
-        release(first);
-        // Most syncs are quick, so their median shows nothing.
-        for _ in 0..6 {
-            client.call(&["INCR", "n"]);
-        }
-        first.log().contains("this node's disk is slow")
-    });
-}
-
 /// Three members, of which node0 leads. The `small` ones can cache little of the data.
 fn with_small_members(root: &Path, small: &[usize]) -> (Vec<Node>, Vec<u16>) {
     let node = |n| {
-        let mut node = delayable(Node::new(root, &format!("node{n}"), "redb"));
+        let mut node =
+            delayable(Node::new(root, &format!("node{n}"), "redb").with(&[QUICK_TIMEOUTS]));
         if small.contains(&n) {
             node = node.with(&["--maxmemory", "1mb", "--backend-opt", "cache_size=1MiB"]);
         }

@@ -6,7 +6,7 @@ use std::path::Path;
 use kvd::exit;
 use kvd::resp::Reply;
 use kvd_tests::s3::{BUCKET, S3};
-use kvd_tests::{Client, Node, join, leader, shards, shared, text, until};
+use kvd_tests::{Client, Node, QUICK_TIMEOUTS, join, leader, shards, shared, text, until};
 use tempfile::tempdir;
 
 use super::delays::{HANG, delay, delayable};
@@ -35,7 +35,7 @@ fn named<const N: usize>(root: &Path) -> [Node; N] {
     std::array::from_fn(|n| {
         let host = format!("node{n}.test");
         replace(&root.join(&host), "127.0.0.1");
-        let node = delayable(Node::new(root, &format!("node{n}"), "redb"));
+        let node = delayable(Node::new(root, &format!("node{n}"), "redb").with(&[QUICK_TIMEOUTS]));
         let armed = node.dir.with_extension("resolver");
         let libraries = ["resolver", "slow_io"].map(|name| text(&preload(name)).to_owned());
         node.raft_host(&host)

@@ -6,7 +6,9 @@ use std::{fs, thread};
 use kvd::resp::Reply;
 use kvd_tests::s3::S3;
 use kvd_tests::tls::authority;
-use kvd_tests::{Client, Node, join, leader, shared, text, transfer_leadership, until};
+use kvd_tests::{
+    Client, Node, QUICK_TIMEOUTS, join, leader, shared, text, transfer_leadership, until,
+};
 
 use super::delays::{HANG, delay, delayable, release};
 use crate::dialogue::Dialogue as _;
@@ -25,8 +27,12 @@ fn in_each_role(
         let temp = tempfile::tempdir().unwrap();
         let side = temp.path().join("side");
         fs::create_dir(&side).unwrap();
-        let mut nodes = ["node0", "node1", "node2"]
-            .map(|name| configure(delayable(Node::new(temp.path(), name, "redb")), &side));
+        let mut nodes = ["node0", "node1", "node2"].map(|name| {
+            configure(
+                delayable(Node::new(temp.path(), name, "redb").with(&[QUICK_TIMEOUTS])),
+                &side,
+            )
+        });
         join(&mut nodes);
         assert_serving(&nodes);
         let first = leader(&nodes);

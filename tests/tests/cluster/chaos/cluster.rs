@@ -8,7 +8,7 @@ use std::time::Duration;
 use kvd::exit;
 use kvd::resp::Reply;
 use kvd_tests::proxy::{Id, Wires, source_address};
-use kvd_tests::{Client, Node, PATIENCE, env_number, until};
+use kvd_tests::{Client, Node, PATIENCE, QUICK_TIMEOUTS, env_number, until};
 use rand::Rng as _;
 use rand::rngs::StdRng;
 
@@ -86,7 +86,9 @@ impl<'a> Cluster<'a> {
         let disk = self.root.join(format!("disk{n}"));
         fs::create_dir(&disk).unwrap();
         self.mounts.extend(Mount::over(&disk));
-        let node = Node::new(&disk, &format!("node{n}"), backend).with_deltas();
+        let node = Node::new(&disk, &format!("node{n}"), backend)
+            .with(&[QUICK_TIMEOUTS])
+            .with_deltas();
         let id = Arc::<Mutex<Id>>::default();
         let proxy = self.wires.proxy(node.raft_port, id.clone()).unwrap();
         let addr = format!("127.0.0.1:{proxy}");

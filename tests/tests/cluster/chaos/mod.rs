@@ -27,7 +27,7 @@ use kvd::resp::Reply;
 use kvd_tests::history::{self, Op, Record, keys};
 use kvd_tests::workloads::pipelines::CLIENTS as PIPELINE_CLIENTS;
 use kvd_tests::{
-    Node, alone, assert_equal_replicas, env_number, leader, leave_out, pause, repository, until,
+    Node, assert_equal_replicas, env_number, leader, leave_out, pause, repository, shared, until,
 };
 use rand::rngs::StdRng;
 use rand::{Rng as _, SeedableRng as _};
@@ -303,7 +303,7 @@ fn version() -> String {
 
 #[test]
 fn histories_of_real_processes_under_faults_are_linearizable() {
-    let _alone = alone();
+    let _shared = shared();
     let (seconds, seed) = (
         env_number("KVD_CHAOS_SECONDS"),
         env_number("KVD_SEED").unwrap_or(1),
@@ -361,7 +361,7 @@ fn histories_of_real_processes_under_faults_are_linearizable() {
 /// The default run above is one stretch on short links. These faults strike entries in flight.
 #[test]
 fn overlapping_entries_on_long_links_survive_changes_of_leader() {
-    let _alone = alone();
+    let _shared = shared();
     let report = Mutex::new(Report::new());
     let stretch = Stretch {
         engines: "redb,redb,redb",
@@ -380,7 +380,7 @@ fn overlapping_entries_on_long_links_survive_changes_of_leader() {
 /// it received in a snapshot.
 #[test]
 fn a_forwarded_write_hidden_by_a_snapshot_is_unknown_and_not_repeated() {
-    let _alone = alone();
+    let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
     let report = Mutex::new(Report::new());
     let cluster = Cluster::start(temp.path(), &["redb", "redb", "redb"], &report);

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use kvd::raft::log::{Identity, LogStore};
 use kvd::raft::{Entry, Member, NodeId, log_id};
-use kvd_tests::{Node, assert_equal_replicas, cluster, shared, until};
+use kvd_tests::{Node, QUICK_TIMEOUTS, assert_equal_replicas, cluster_with, shared, until};
 use openraft::storage::{RaftLogStorage as _, RaftLogStorageExt as _};
 use openraft::{EntryPayload, Membership, RaftLogReader as _};
 
@@ -40,7 +40,7 @@ async fn append(node: &Node, identity: Identity, membership: Membership<NodeId, 
 fn the_next_leader_leaves_a_joint_configuration() {
     let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
-    let mut nodes = cluster(temp.path(), &["redb"; 3]);
+    let mut nodes = cluster_with(temp.path(), &["redb"; 3], &[QUICK_TIMEOUTS]);
     nodes[0].client().asks("SET kept 1", "OK");
     assert_equal_replicas(&nodes);
     let identities: Vec<Identity> = nodes.iter().map(identity_of).collect();

@@ -7,7 +7,8 @@ use kvd::outcome::Fate;
 use kvd::resp::Reply;
 use kvd_tests::proxy::Trouble;
 use kvd_tests::{
-    Client, Node, StopAtEnd, alone, assert_equal_replicas, history, pause, rounds, shared, until,
+    Client, Node, QUICK_TIMEOUTS, StopAtEnd, assert_equal_replicas, history, pause, rounds, shared,
+    until,
 };
 
 use super::proxied::{SMALL_LOG, Wired, members_are, name, write_beyond};
@@ -27,7 +28,7 @@ fn pass(time: Duration) {
 fn a_member_catches_up_by_one_snapshot_despite_concurrent_purges() {
     let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
-    let mut wired = Wired::start(temp.path(), 3, 3, &SMALL_LOG);
+    let mut wired = Wired::start(temp.path(), 3, 3, &[SMALL_LOG]);
     wired.lead(0);
     assert_equal_replicas(&wired.nodes);
     let last = wired.nodes[2].info_number("raft_last_log_index");
@@ -75,7 +76,7 @@ fn a_member_catches_up_by_one_snapshot_despite_concurrent_purges() {
 fn a_new_member_joins_after_a_log_purge() {
     let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
-    let wired = Wired::start(temp.path(), 2, 1, &SMALL_LOG);
+    let wired = Wired::start(temp.path(), 2, 1, &[SMALL_LOG]);
     write_beyond(&wired.nodes[0], 20);
     assert_eq!(wired.join(0, 1), Reply::Ok);
     assert_equal_replicas(&wired.nodes);
@@ -86,7 +87,7 @@ fn a_new_member_joins_after_a_log_purge() {
 fn a_member_that_missed_one_purge_needs_no_snapshot() {
     let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
-    let mut wired = Wired::start(temp.path(), 3, 3, &SMALL_LOG);
+    let mut wired = Wired::start(temp.path(), 3, 3, &[SMALL_LOG]);
     wired.lead(0);
     assert_equal_replicas(&wired.nodes);
     wired.nodes[2].kill();
@@ -107,9 +108,9 @@ fn a_member_that_missed_one_purge_needs_no_snapshot() {
 /// A partitioned leader accepts a write that the others never see.
 #[test]
 fn a_pending_write_gets_a_reply_when_a_snapshot_replaces_its_entry() {
-    let _alone = alone();
+    let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
-    let wired = Wired::start(temp.path(), 3, 3, &SMALL_LOG);
+    let wired = Wired::start(temp.path(), 3, 3, &[SMALL_LOG, QUICK_TIMEOUTS]);
     wired.lead(0);
     wired.nodes[0].keep_clients_when_cut_off();
     let mut writer = wired.nodes[0].client();
@@ -148,7 +149,7 @@ fn a_pending_write_gets_a_reply_when_a_snapshot_replaces_its_entry() {
 fn a_leader_without_a_quorum_does_not_block_an_election() {
     let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
-    let wired = Wired::start(temp.path(), 4, 4, &[]);
+    let wired = Wired::start(temp.path(), 4, 4, &[QUICK_TIMEOUTS]);
     wired.lead(0);
     let term = wired.term(0);
     wired.cut(0, 1);
@@ -164,7 +165,7 @@ fn a_leader_without_a_quorum_does_not_block_an_election() {
 fn a_member_returning_from_a_partition_does_not_depose_the_leader() {
     let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
-    let wired = Wired::start(temp.path(), 3, 3, &[]);
+    let wired = Wired::start(temp.path(), 3, 3, &[QUICK_TIMEOUTS]);
     wired.lead(0);
     assert_equal_replicas(&wired.nodes);
     let term = wired.term(0);
@@ -182,7 +183,7 @@ fn a_member_returning_from_a_partition_does_not_depose_the_leader() {
 fn leadership_transfers_only_to_a_caught_up_voter() {
     let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
-    let wired = Wired::start(temp.path(), 4, 3, &[]);
+    let wired = Wired::start(temp.path(), 4, 3, &[QUICK_TIMEOUTS]);
     let mut client = wired.nodes[0].client();
     let call = ["JOIN", "node3", wired.addr(3), "NONVOTER"];
     assert_eq!(client.call(&call), Reply::Ok);
@@ -220,7 +221,7 @@ fn leadership_transfers_only_to_a_caught_up_voter() {
 fn a_learner_is_promoted_only_when_caught_up() {
     let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
-    let wired = Wired::start(temp.path(), 3, 2, &SMALL_LOG);
+    let wired = Wired::start(temp.path(), 3, 2, &[SMALL_LOG]);
     wired.lead(0);
     write_beyond(&wired.nodes[0], 50);
     let last = wired.nodes[0].info_number("raft_last_log_index");
@@ -245,7 +246,7 @@ fn a_learner_is_promoted_only_when_caught_up() {
 fn a_join_completes_after_its_caller_is_gone() {
     let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
-    let mut wired = Wired::start(temp.path(), 4, 3, &SMALL_LOG);
+    let mut wired = Wired::start(temp.path(), 4, 3, &[SMALL_LOG, QUICK_TIMEOUTS]);
     wired.lead(0);
     let mut asked = wired.nodes[1].client();
     catches_up(&wired, 3, &mut asked);
@@ -264,7 +265,7 @@ fn a_join_completes_after_its_caller_is_gone() {
 fn leave_works_while_a_learner_is_catching_up() {
     let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
-    let wired = Wired::start(temp.path(), 4, 3, &SMALL_LOG);
+    let wired = Wired::start(temp.path(), 4, 3, &[SMALL_LOG, QUICK_TIMEOUTS]);
     wired.lead(0);
     let (mut asked, mut client) = (wired.nodes[0].client(), wired.nodes[0].client());
     catches_up(&wired, 3, &mut asked);
@@ -329,7 +330,7 @@ fn a_node_cannot_join_itself() {
 fn membership_changes_survive_leadership_transfers() {
     let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
-    let mut wired = Wired::start(temp.path(), 4, 3, &[]);
+    let mut wired = Wired::start(temp.path(), 4, 3, &[QUICK_TIMEOUTS]);
     let stop = AtomicBool::new(false);
     let addrs: Vec<String> = wired.nodes[..3].iter().map(Node::addr).collect();
     let written = std::thread::scope(|scope| {

@@ -16,7 +16,7 @@ pub(crate) struct Wired {
 }
 
 /// A small log, so that it is purged constantly.
-pub(crate) const SMALL_LOG: [&str; 2] = ["--max-log-bytes", "100000"];
+pub(crate) const SMALL_LOG: &str = "--max-log-bytes=100000";
 
 pub(crate) fn name(n: usize) -> String {
     format!("node{n}")

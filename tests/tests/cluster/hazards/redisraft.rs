@@ -7,8 +7,8 @@ use std::time::Duration;
 use kvd::resp::Reply;
 use kvd_tests::proxy::Trouble;
 use kvd_tests::{
-    Client, Node, StopAtEnd, alone, assert_equal_replicas, cluster, copy_folder, repository,
-    rounds, shared, until,
+    Client, Node, QUICK_TIMEOUTS, StopAtEnd, assert_equal_replicas, cluster, copy_folder,
+    repository, rounds, shared, until,
 };
 
 use super::proxied::{SMALL_LOG, Wired, members_are, name, write_beyond};
@@ -67,7 +67,7 @@ fn no_stale_read_follows_a_full_cluster_restart() {
     let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
     let mut nodes: Vec<Node> = (0..3)
-        .map(|n| Node::new(temp.path(), &name(n), "redb").with(&["--hold", "300"]))
+        .map(|n| Node::new(temp.path(), &name(n), "redb").with(&["--hold", "300", QUICK_TIMEOUTS]))
         .collect();
     kvd_tests::join(&mut nodes);
     for round in 0..rounds(1, 9) {
@@ -110,7 +110,7 @@ fn no_stale_read_follows_a_full_cluster_restart() {
 fn forwarded_replies_reach_the_right_client_over_lossy_links() {
     let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
-    let wired = Wired::start(temp.path(), 3, 3, &["--hold", "2000"]);
+    let wired = Wired::start(temp.path(), 3, 3, &["--hold", "2000", QUICK_TIMEOUTS]);
     wired.lead(0);
     let (stop, answered) = (AtomicBool::new(false), AtomicU64::new(0));
     std::thread::scope(|scope| {
@@ -171,7 +171,7 @@ fn forwarded_replies_reach_the_right_client_over_lossy_links() {
 fn membership_survives_successive_snapshots() {
     let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
-    let mut wired = Wired::start(temp.path(), 4, 2, &SMALL_LOG);
+    let mut wired = Wired::start(temp.path(), 4, 2, &[SMALL_LOG, QUICK_TIMEOUTS]);
     wired.lead(0);
     write_beyond(&wired.nodes[0], 30);
     assert_eq!(wired.join(0, 2), Reply::Ok);
@@ -203,7 +203,7 @@ fn membership_survives_successive_snapshots() {
 fn removing_a_joining_member_does_not_stall_the_cluster() {
     let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
-    let wired = Wired::start(temp.path(), 4, 3, &SMALL_LOG);
+    let wired = Wired::start(temp.path(), 4, 3, &[SMALL_LOG]);
     wired.lead(0);
     write_beyond(&wired.nodes[0], 30);
     wired.trouble(0, 3, Trouble::Slow(Duration::from_millis(50)));
@@ -233,7 +233,7 @@ fn removing_a_joining_member_does_not_stall_the_cluster() {
 fn a_snapshot_installs_during_reads_and_flushall() {
     let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
-    let mut wired = Wired::start(temp.path(), 3, 3, &SMALL_LOG);
+    let mut wired = Wired::start(temp.path(), 3, 3, &[SMALL_LOG]);
     wired.lead(0);
     for round in 0..rounds(2, 6) {
         assert_equal_replicas(&wired.nodes);
@@ -278,9 +278,9 @@ fn a_snapshot_installs_during_reads_and_flushall() {
 /// In RedisRaft, forwarded commands shared Raft's connection and caused elections.
 #[test]
 fn forwarding_large_values_causes_no_election() {
-    let _alone = alone();
+    let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
-    let wired = Wired::start(temp.path(), 3, 3, &[]);
+    let wired = Wired::start(temp.path(), 3, 3, &[QUICK_TIMEOUTS]);
     wired.lead(0);
     let term = wired.term(0);
     // A value takes over a second to forward, while the leader needs heartbeat responses
@@ -319,7 +319,7 @@ fn memory(node: &Node) -> u64 {
 /// In RedisRaft, each forwarded command leaked memory.
 #[test]
 fn forwarded_writes_do_not_leak_memory() {
-    let _alone = alone();
+    let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
     let nodes = cluster(temp.path(), &["redb", "redb"]);
     let first = kvd_tests::leader(&nodes);

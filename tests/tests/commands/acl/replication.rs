@@ -1,6 +1,6 @@
 //! Users are replicated state, and a node that lacks them is not open.
 
-use kvd_tests::{Node, cluster, done, join, leader, shared, text, until};
+use kvd_tests::{Node, QUICK_TIMEOUTS, cluster_with, done, join, leader, shared, text, until};
 
 use super::{answer, first_client, login};
 use crate::dialogue::Dialogue as _;
@@ -11,7 +11,7 @@ const LOCK_DOWN: &str = "ACL SETUSER admin on >pw +@all ~* &*; ACL SETUSER defau
 fn users_survive_a_failover_and_a_restart_without_a_quorum() {
     let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
-    let mut nodes = cluster(temp.path(), &["redb"; 3]);
+    let mut nodes = cluster_with(temp.path(), &["redb"; 3], &[QUICK_TIMEOUTS]);
     for round in 0..6 {
         nodes[round % 3]
             .client()

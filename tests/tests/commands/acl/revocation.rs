@@ -1,6 +1,8 @@
 //! An acknowledged change of the users binds a member that was paused and has missed it.
 
-use kvd_tests::{Client, Node, cluster, leader, rounds, shared, until};
+use kvd_tests::{
+    Client, Node, QUICK_TIMEOUTS, cluster, cluster_with, leader, rounds, shared, until,
+};
 
 use super::login;
 use crate::dialogue::{Dialogue as _, shown};
@@ -58,7 +60,7 @@ fn refused_after(change: &str, admin: &mut Client, node: &Node, open: impl Fn() 
 #[test]
 fn a_paused_follower_refuses_a_user_that_was_deleted_or_restricted() {
     let (_shared, temp) = (shared(), tempfile::tempdir().unwrap());
-    let nodes = cluster(temp.path(), &["redb"; 3]);
+    let nodes = cluster_with(temp.path(), &["redb"; 3], &[QUICK_TIMEOUTS]);
     let mut admin = nodes[0].client();
     for _ in 0..rounds(1, 8) {
         for change in ["ACL DELUSER app", "ACL SETUSER app -@all +multi +exec"] {
@@ -73,7 +75,7 @@ fn a_paused_follower_refuses_a_user_that_was_deleted_or_restricted() {
 #[test]
 fn a_paused_follower_refuses_new_connections_after_the_first_password() {
     let (_shared, temp) = (shared(), tempfile::tempdir().unwrap());
-    let nodes = cluster(temp.path(), &["redb"; 3]);
+    let nodes = cluster_with(temp.path(), &["redb"; 3], &[QUICK_TIMEOUTS]);
     let mut admin = nodes[0].client();
     nodes[1].client().asks("GET secret", "nil");
     refused_after("ACL SETUSER default >pw", &mut admin, &nodes[1], || None);
@@ -82,7 +84,7 @@ fn a_paused_follower_refuses_new_connections_after_the_first_password() {
 #[test]
 fn a_paused_follower_serves_nothing_to_waiting_clients_of_a_deleted_user() {
     let (_shared, temp) = (shared(), tempfile::tempdir().unwrap());
-    let nodes = cluster(temp.path(), &["redb"; 3]);
+    let nodes = cluster_with(temp.path(), &["redb"; 3], &[QUICK_TIMEOUTS]);
     let mut admin = nodes[0].client();
     admin.asks(APP, "OK");
     let [mut worker, mut subscriber] = [(); 2].map(|()| login(&nodes[1], "app pw"));

@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use kvd::resp::Reply;
-use kvd_tests::{Client, Node, free_port, shared, until};
+use kvd_tests::{Client, Node, QUICK_TIMEOUTS, free_port, shared, until};
 
 use super::{Cluster, Point, arm, ends_at};
 
@@ -69,7 +69,7 @@ const NAME: &str = "newcomer";
 
 impl Cluster {
     fn newcomer(root: &Path, n: usize) -> Node {
-        Node::new(root, &format!("{NAME}{n}"), "redb")
+        Node::new(root, &format!("{NAME}{n}"), "redb").with(&[QUICK_TIMEOUTS])
     }
 
     /// Sends a command to a member other than `n`. The reply may be an error.

@@ -16,7 +16,7 @@ use std::path::Path;
 
 use kvd::failpoints::POINTS;
 use kvd::resp::Reply;
-use kvd_tests::{Client, Node, join, until};
+use kvd_tests::{Client, Node, QUICK_TIMEOUTS, join, until};
 
 /// A failpoint, and how often it is passed before the process exits there.
 type Point = (&'static str, usize);
@@ -127,7 +127,7 @@ impl Cluster {
     }
 
     fn of_redb(root: &Path) -> Self {
-        let node = |n| Node::new(root, &format!("node{n}"), "redb");
+        let node = |n| Node::new(root, &format!("node{n}"), "redb").with(&[QUICK_TIMEOUTS]);
         Self::over((0..3).map(node).collect())
     }
 

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use kvd_tests::{Client, Node, env_number, rounds, shared, until};
+use kvd_tests::{Client, Node, QUICK_TIMEOUTS, env_number, rounds, shared, until};
 use rand::rngs::StdRng;
 use rand::{Rng as _, SeedableRng as _};
 
@@ -55,6 +55,7 @@ fn writes_survive_crashes_at_random_failpoints() {
     let temp = tempfile::tempdir().unwrap();
     let node = |(n, backend)| {
         Node::new(temp.path(), &format!("node{n}"), backend)
+            .with(&[QUICK_TIMEOUTS])
             .with_deltas()
             .with(&["--max-log-bytes", "65536", "--maxmemory", "256kb"])
     };

@@ -3,7 +3,7 @@
 
 use std::path::Path;
 
-use kvd_tests::{Client, Node, shared, until};
+use kvd_tests::{Client, Node, QUICK_TIMEOUTS, shared, until};
 
 use super::{Cluster, Point, arm, ends_at};
 
@@ -65,7 +65,11 @@ pub(super) const INSTALLING: &[Point] = &[
 
 fn small_logs(root: &Path, backends: [&str; 3]) -> Cluster {
     let node = |(n, backend): (usize, &str)| {
-        Node::new(root, &format!("node{n}"), backend).with(&["--max-log-bytes", "100000"])
+        Node::new(root, &format!("node{n}"), backend).with(&[
+            "--max-log-bytes",
+            "100000",
+            QUICK_TIMEOUTS,
+        ])
     };
     Cluster::over(backends.into_iter().enumerate().map(node).collect())
 }

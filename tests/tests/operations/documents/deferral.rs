@@ -3,7 +3,7 @@
 use std::thread;
 
 use kvd_tests::shards::start;
-use kvd_tests::{Client, Node, alone, assert_equal_replicas, cluster, leader, shared};
+use kvd_tests::{Client, Node, assert_equal_replicas, cluster, leader, shared};
 
 use crate::dialogue::{Dialogue as _, shown};
 
@@ -28,7 +28,7 @@ fn assert_count(nodes: &[Node], count: u64) {
 #[test]
 fn a_pipeline_takes_several_entries_and_keeps_its_order() {
     const WRITES: u64 = 4 * WRITES_PER_ENTRY;
-    let (_alone, temp) = (alone(), tempfile::tempdir().unwrap());
+    let (_shared, temp) = (shared(), tempfile::tempdir().unwrap());
     let nodes = cluster(temp.path(), &["redb"; 3]);
     let (first, mut count) = (leader(&nodes), 0);
     create_long_document(&mut nodes[first].client());
@@ -68,7 +68,7 @@ fn the_first_write_after_a_start_needs_no_feature_level_10() {
 fn transactions_of_many_clients_all_advance_and_each_runs_once() {
     const CLIENTS: u64 = 9;
     const ROUNDS: u64 = 2;
-    let (_alone, temp) = (alone(), tempfile::tempdir().unwrap());
+    let (_shared, temp) = (shared(), tempfile::tempdir().unwrap());
     let nodes = cluster(temp.path(), &["redb"; 3]);
     create_long_document(&mut nodes[0].client());
     assert_count(&nodes, 0);

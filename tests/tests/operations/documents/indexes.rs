@@ -2,7 +2,9 @@
 
 use kvd::resp::Reply;
 use kvd_tests::shards::{add, start};
-use kvd_tests::{Client, Node, assert_equal_replicas, cluster, join, leader, shared, until};
+use kvd_tests::{
+    Client, Node, QUICK_TIMEOUTS, assert_equal_replicas, cluster, join, leader, shared, until,
+};
 
 use super::corpus::{Corpus, serving};
 use crate::dialogue::{Dialogue as _, shown};
@@ -29,7 +31,7 @@ fn queries_agree_with_a_scan_through_flushes_restarts_and_a_snapshot() {
     let temp = tempfile::tempdir().unwrap();
     let mut nodes =
         [("node0", "redb"), ("node1", "fjall"), ("node2", "redb")].map(|(name, engine)| {
-            Node::new(temp.path(), name, engine).with(&["--max-log-bytes=100000"])
+            Node::new(temp.path(), name, engine).with(&["--max-log-bytes=100000", QUICK_TIMEOUTS])
         });
     join(&mut nodes);
     let (mut corpus, mut client) = (Corpus::new(1), nodes[1].client());
@@ -70,13 +72,21 @@ fn a_new_leader_finishes_a_fill_and_no_query_sees_a_part() {
     const COUNT: usize = 400;
     let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
-    let mut nodes = cluster(temp.path(), &["redb"; 3]);
+    let mut nodes = ["node0", "node1", "node2"].map(|name| {
+        Node::new(temp.path(), name, "redb")
+            .with(&[QUICK_TIMEOUTS])
+            .holdable()
+    });
+    join(&mut nodes);
+    let holds = nodes.each_ref().map(|node| node.hold("index_step"));
     let old = leader(&nodes);
     let follower = (old + 1) % 3;
     nodes[follower].keep_clients_when_cut_off();
     let (mut client, mut early) = (nodes[follower].client(), nodes[follower].client());
     write_long_texts(&mut client, COUNT);
     client.asks("FT.CREATE long PREFIX 1 long: SCHEMA text TEXT", "OK");
+    // The old leader does a part of the fill.
+    holds[old].await_arrival();
     assert!(is_filling(&mut client));
     let count = "FT.SEARCH long w7 LIMIT 0 0 TIMEOUT 0";
     early.say(count);
@@ -86,6 +96,7 @@ fn a_new_leader_finishes_a_fill_and_no_query_sees_a_part() {
     assert!(is_filling(&mut client), "the old leader has ended the fill");
     client.asks("FT.SEARCH long w7 TIMEOUT 1", "-TRYAGAIN");
 
+    drop(holds);
     let whole = format!("[{COUNT}]");
     let mut reply = shown(&early.receive().unwrap());
     until("the query is answered", || {

@@ -106,11 +106,10 @@ fn stalled_handshakes_are_bounded_time_out_and_lock_nobody_out() {
 fn topology_and_redirects_name_the_port_of_the_connection() {
     let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
-    let steady = ["--election-timeout", "10s", "--heartbeat-interval", "75ms"];
-    let plain = Node::new(temp.path(), "node2", "redb").with(&steady);
+    let plain = Node::new(temp.path(), "node2", "redb");
     let mut nodes = [
-        tls_node(temp.path(), 0, &steady),
-        tls_node(temp.path(), 1, &steady),
+        tls_node(temp.path(), 0, &[]),
+        tls_node(temp.path(), 1, &[]),
         plain,
     ];
     join(&mut nodes);

@@ -7,7 +7,7 @@ use std::{fs, thread};
 
 use kvd::resp::Reply;
 use kvd_tests::tls::{Authority, authority, client_config};
-use kvd_tests::{Client, Node, alone, assert_equal_replicas, join, leader, shared, text, until};
+use kvd_tests::{Client, Node, assert_equal_replicas, join, leader, shared, text, until};
 use rustix::process::Signal;
 
 use super::{assert_mentions, serves, tls_node};
@@ -107,7 +107,7 @@ fn only_a_node_with_a_server_certificate_from_the_members_ca_joins() {
 
 #[test]
 fn certificates_and_their_ca_rotate_under_load_without_a_failed_command() {
-    let _alone = alone();
+    let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
     let mut nodes = [0, 1, 2].map(|n| tls_node(temp.path(), n, REQUIRE).with(&["--hold", "60s"]));
     join(&mut nodes);

@@ -6,12 +6,12 @@ use std::time::Duration;
 
 use kvd::resp::Reply;
 use kvd_tests::proxy::{Id, Wires};
-use kvd_tests::{Node, leader, pause, until};
+use kvd_tests::{Node, QUICK_TIMEOUTS, leader, pause, until};
 
 const ENGINES: [&str; 3] = ["redb", "fjall", "sled"];
 
 /// Logs are purged often, so that members catch up by snapshots as well.
-const FLAGS: [&str; 4] = ["--hold", "2000", "--max-log-bytes", "1000000"];
+const FLAGS: [&str; 3] = ["--hold=2000", "--max-log-bytes=1000000", QUICK_TIMEOUTS];
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Fault {

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 use kvd_tests::sharded::sockets::{Sockets, block_on, eventually};
 use kvd_tests::sharded::{Keys, Load, Network, fill};
-use kvd_tests::{StopAtEnd, alone, env_number, until};
+use kvd_tests::{StopAtEnd, env_number, shared, until};
 
 use self::cluster::{Cluster, Fault};
 
@@ -101,7 +101,7 @@ fn await_moves(load: &Load) {
 
 #[test]
 fn nothing_is_lost_or_doubled_while_slots_move_under_faults() {
-    let _alone = alone();
+    let _shared = shared();
     let time = Duration::from_secs(env_number("KVD_CHAOS_SECONDS").unwrap_or(0));
     let seed = env_number("KVD_SEED").unwrap_or(1);
     let temp = tempfile::tempdir().unwrap();

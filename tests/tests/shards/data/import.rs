@@ -6,7 +6,9 @@ use kvd::exit;
 use kvd::resp::Reply;
 use kvd_tests::importer::Importer;
 use kvd_tests::shards::{Follower, add, even, move_slots, start, status};
-use kvd_tests::{Node, assert_error, assert_says, cluster, leader, request, shared, text, until};
+use kvd_tests::{
+    Node, QUICK_TIMEOUTS, assert_error, assert_says, cluster, leader, request, shared, text, until,
+};
 
 use super::{KEYS, LIBRARY, assert_filled, fill, run, size, three, two};
 use crate::dialogue::Dialogue as _;
@@ -216,8 +218,8 @@ fn a_cluster_is_scanned_into_shards_but_not_followed() {
 fn the_importer_stays_with_each_shard_through_a_failover() {
     let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
-    let first = start(temp.path(), 0, 1, &[]).remove(0);
-    let mut second = start(temp.path(), 1, 3, &[]);
+    let first = start(temp.path(), 0, 1, &[QUICK_TIMEOUTS]).remove(0);
+    let mut second = start(temp.path(), 1, 3, &[QUICK_TIMEOUTS]);
     add(&first, &second[0]);
     move_slots(&first, 8192, 16383, "shard1");
     let file = rdb(&[&list("a", 1200), &keys()]);

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use kvd::resp::Reply;
 use kvd_tests::proxy::Trouble;
-use kvd_tests::{Client, Node, pause, shared};
+use kvd_tests::{Client, Node, QUICK_TIMEOUTS, pause, shared};
 
 use super::stall::{PATIENT, Stall, StallCause, answered, members, send, until_read, waiting};
 use crate::cluster::hazards::proxied::Wired;
@@ -211,7 +211,7 @@ fn a_write_on_an_abandoned_link_does_not_follow_a_later_one() {
     const HELD_BYTES: usize = 5000;
     let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
-    let wired = Wired::start(temp.path(), 3, 3, &[]);
+    let wired = Wired::start(temp.path(), 3, 3, &[QUICK_TIMEOUTS]);
     wired.lead(0);
     let follower = &wired.nodes[1];
     follower.client().asks("SET k first", "OK");

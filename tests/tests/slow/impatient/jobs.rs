@@ -4,7 +4,9 @@ use std::time::Duration;
 
 use kvd::resp::Reply;
 use kvd_tests::proxy::Trouble;
-use kvd_tests::{Client, Node, assert_equal_replicas, pause, rounds, shared, until};
+use kvd_tests::{
+    Client, Node, QUICK_TIMEOUTS, assert_equal_replicas, pause, rounds, shared, until,
+};
 
 use super::stall::{PATIENT, Stall, StallCause, answered, members, waiting};
 use crate::cluster::hazards::proxied::Wired;
@@ -57,7 +59,7 @@ fn push_to_ten_workers(leader: &Node, stall: impl FnOnce(), heal: impl FnOnce())
 
 #[test]
 fn workers_that_a_hung_leader_closes_take_no_job() {
-    with_members(3, &["--hold=2s"], |nodes| {
+    with_members(3, &["--hold=2s", QUICK_TIMEOUTS], |nodes| {
         let leader = &nodes[0];
         push_to_ten_workers(
             leader,
@@ -69,7 +71,7 @@ fn workers_that_a_hung_leader_closes_take_no_job() {
 
 #[test]
 fn workers_that_a_leader_without_followers_closes_take_no_job() {
-    with_members(3, &["--hold=2s"], |nodes| {
+    with_members(3, &["--hold=2s", QUICK_TIMEOUTS], |nodes| {
         push_to_ten_workers(
             &nodes[0],
             || nodes[1..].iter().for_each(Node::pause),

@@ -10,13 +10,8 @@ use kvd_tests::{
 use crate::dialogue::{Dialogue as _, shown};
 use crate::slow::delays::{HANG, delay, delayable, release};
 
-/// With these flags a stall causes no election and no refusal.
-pub(super) const PATIENT: &[&str] = &[
-    "--hold=60s",
-    "--election-timeout=5s",
-    "--heartbeat-interval=75ms",
-    "--busy-reply-threshold=0",
-];
+/// With these flags a stall causes no refusal.
+pub(super) const PATIENT: &[&str] = &["--hold=60s", "--busy-reply-threshold=0"];
 
 const SCRIPT_RUNS: &str = "the endless script runs";
 

@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use derive_new::new;
 use futures_util::future::join_all;
+use kvd_core::is_held;
 use kvd_core::lock::Locked as _;
 use kvd_core::resp::Reply;
 use kvd_core::search::{IndexBacklog, StepScope};
@@ -80,6 +81,9 @@ impl Indexer {
             if let Some(scope) = self.next_step(Instant::now() < rests_until).await
                 && self.propose(scope).await
             {
+                while is_held!("index_step") {
+                    sleep(POLL_INTERVAL).await;
+                }
                 pause = STEP_INTERVAL;
                 if scope == StepScope::DiscardRefills {
                     tracing::warn!("discarded the refill of a search index, to free disk space");
