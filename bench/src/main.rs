@@ -44,7 +44,7 @@ use self::systems::Kind;
 struct Args {
     /// Rows and sets of rows: table, capacity, keys, larger, replicated, zones, commits,
     /// operations, shards, costs, cliffs, values, more, sustained, tails, commands, scripts, sizes,
-    /// queues, engines, plugin, all
+    /// queues, engines, plugin, cold, documents, all
     #[arg(long, value_delimiter = ',', default_value = "table")]
     rows: Vec<String>,
     /// In costs, cliffs and values, measure only the commands that begin with one of these
