@@ -1,0 +1,104 @@
+# shellcheck shell=bash
+# Runs the stages of .ci/run and .ci/release, and reports every failure.
+#
+# A script defines a function `stage_NAME` for each stage, and calls `run_stages "$@"`. A stage ends at
+# its first failed command, unless that runs under `check`. The other stages still run.
+
+# The script sets these. `first` always runs. In a whole run, `beside` runs at a low priority while
+# `stages` do, so that it gets the CPU time that they leave.
+first=()
+stages=()
+beside=()
+
+# Runs a command whose failure fails the stage, but does not end it.
+check() {
+    "$@" || echo "$*" >>"$reports/$stage.failed"
+}
+
+run_stage() {
+    local stage=$1 began=$SECONDS code outcome=passed
+    printf '\n== %s\n' "$stage"
+    # A subshell in a condition would ignore `set -e`.
+    set +e
+    (
+        set -e
+        "stage_$stage"
+    )
+    code=$?
+    set -e
+    [ $code -eq 0 ] || echo "the stage ended with exit code $code" >>"$reports/$stage.failed"
+    [ ! -e "$reports/$stage.failed" ] || outcome=FAILED
+    printf '%-12s %-7s %5d s\n' "$stage" "$outcome" $((SECONDS - began)) >"$reports/$stage.line"
+    printf '== %s\n' "$(tr -s ' ' <"$reports/$stage.line")" >&3
+}
+
+run_all_stages() {
+    local stage job
+    # This job has its own process group, to be stopped whole.
+    set -m
+    (
+        set +m
+        renice -n 19 -p "$BASHPID" >/dev/null
+        for stage in "${beside[@]}"; do
+            run_stage "$stage"
+        done
+    ) </dev/null >"$reports/beside.log" 2>&1 &
+    job=$!
+    set +m
+    # shellcheck disable=SC2064 # The variable is local.
+    trap "kill -- -$job 2>/dev/null; rm -rf '$reports'" EXIT
+    for stage in "${stages[@]}"; do
+        run_stage "$stage"
+    done
+    wait "$job"
+    trap 'rm -rf "$reports"' EXIT
+    cat "$reports/beside.log"
+}
+
+# Prints each stage's outcome and time, and fails if one has failed.
+report_stages() {
+    local stage failed=()
+    printf '\n== summary after %d s\n' "$SECONDS"
+    for stage in "${known[@]}"; do
+        [ -e "$reports/$stage.line" ] || continue
+        cat "$reports/$stage.line"
+        if [ -e "$reports/$stage.failed" ]; then
+            sed 's/^/    /' "$reports/$stage.failed"
+            failed+=("$stage")
+        fi
+    done
+    if [ ${#failed[@]} -gt 0 ]; then
+        echo "to repeat what has failed: ${KVD_SEED:+KVD_SEED=$KVD_SEED }$0 ${failed[*]}" >&2
+        exit 1
+    fi
+}
+
+# Runs the stages that are named, or else all of them.
+run_stages() {
+    local stage known=("${first[@]}" "${stages[@]}" "${beside[@]}")
+    for stage in "$@"; do
+        if [ "$stage" = -h ] || [ "$stage" = --help ]; then
+            # The script's header is its help.
+            sed -n '2,/^[^#]/s/^# \?//p' "$script"
+            exit
+        fi
+        if [[ $stage == *' '* || " ${known[*]} " != *" $stage "* ]]; then
+            echo "usage: $0 [STAGE]...; the stages are: ${known[*]}" >&2
+            exit 2
+        fi
+    done
+    reports=$(mktemp -d)
+    trap 'rm -rf "$reports"' EXIT
+    # A stage's outcome is shown at once, even if its output is kept for later.
+    exec 3>&1
+    for stage in "${first[@]}"; do
+        run_stage "$stage"
+    done
+    [ $# -gt 0 ] || run_all_stages
+    for stage in "$@"; do
+        [[ " ${first[*]} " == *" $stage "* ]] || run_stage "$stage"
+    done
+    report_stages
+}
+
+script=$(realpath "$0")

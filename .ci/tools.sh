@@ -1,0 +1,44 @@
+# shellcheck shell=bash
+# Installs the programs that the checks need. Source it in the root of the repository.
+
+target=$(realpath -m "${CARGO_TARGET_DIR:-target}")
+tools=$target/tools
+PATH=$tools/path:$PATH
+
+# Installs the Debian packages that the checks need and the machine lacks.
+install_debian_packages() {
+    local pair missing=() as_root=()
+    for pair in make:make shellcheck:shellcheck redis-server:redis-server \
+        redis-benchmark:redis-tools etcd:etcd-server node:nodejs npm:npm sidekiq:ruby-sidekiq \
+        rubocop:rubocop luacheck:lua-check chromium:chromium openssl:openssl \
+        prometheus:prometheus; do
+        command -v "${pair%:*}" >/dev/null || missing+=("${pair#*:}")
+    done
+    python3 -c 'import ensurepip, venv' 2>/dev/null || missing+=(python3-venv)
+    command -v chromium >/dev/null || missing+=(fonts-liberation)
+    [ ${#missing[@]} -gt 0 ] || return 0
+    echo "installing ${missing[*]}"
+    [ "$EUID" -eq 0 ] || as_root=(sudo)
+    "${as_root[@]}" apt-get update -qq
+    "${as_root[@]}" env DEBIAN_FRONTEND=noninteractive \
+        apt-get install -y -qq --no-install-recommends "${missing[@]}" >/dev/null
+}
+
+# usage: install_from_conda NAME PACKAGE=VERSION [PROGRAM]
+# Puts one program of a conda-forge package on the PATH as NAME. The package's other programs might
+# hide the machine's.
+install_from_conda() {
+    local name=$1 package=$2 program=${3:-$1}
+    if ! command -v micromamba >/dev/null; then
+        echo "$name ($package) is required, or micromamba to install it" >&2
+        return 1
+    fi
+    micromamba create --yes --quiet --prefix "$tools/$name" --channel conda-forge "$package" || return
+    mkdir -p "$tools/path"
+    ln -sf "$tools/$name/bin/$program" "$tools/path/$name"
+}
+
+# Installs a program with install_from_conda, unless it is on the PATH.
+require_from_conda() {
+    command -v "$1" >/dev/null || install_from_conda "$@"
+}
