@@ -6,7 +6,7 @@ use std::thread;
 use std::time::Duration;
 
 use kvd::resp::Reply;
-use kvd_tests::{Client, Node, assert_error, shared, until, words};
+use kvd_tests::{Client, Node, alone, assert_error, shared, until, words};
 use rustix::net::sockopt;
 
 use super::heavy_writes::{assert_fits, repeated, small_node};
@@ -67,7 +67,9 @@ fn a_dozen_searches_with_large_results_fit_the_container() {
 #[test]
 fn unread_replies_of_transactions_and_writes_fit_the_container() {
     const CLIENTS: u64 = 30;
-    let (_shared, temp) = (shared(), tempfile::tempdir().unwrap());
+    // Apply does not wait for the spool, so the replies of writes pile up while the disk is busy.
+    let _alone = alone();
+    let temp = tempfile::tempdir().unwrap();
     let node = small_node(temp.path());
     node.client().call(&["SET", "k", &"x".repeat(MB)]);
     for read in ["GET k", "GETEX k"] {

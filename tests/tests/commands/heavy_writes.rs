@@ -5,8 +5,8 @@ use std::thread;
 
 use kvd::resp::Reply;
 use kvd_tests::{
-    Client, Node, QUICK_TIMEOUTS, assert_equal_replicas, assert_error, cluster_with, join, leader,
-    shared, transfer_leadership, until, words,
+    Client, Hold, Node, QUICK_TIMEOUTS, assert_equal_replicas, assert_error, cluster_with, join,
+    leader, shared, transfer_leadership, until, words,
 };
 
 use super::limits::{memory_mib, peak_memory_mib};
@@ -301,9 +301,13 @@ fn an_error_behind_a_long_command_names_it() {
         ["node0", "node1"].map(|name| Node::new(temp.path(), name, "redb").with(&flags).holdable());
     join(&mut nodes);
     assert_equal_replicas(&nodes);
-    let hold = nodes[1].hold("unlink");
-    nodes[0].client().asks("UNLINK t0", "0");
-    hold.await_arrival();
+    // If only the follower were slow, its error would name its lag.
+    let holds = nodes.each_ref().map(|node| node.hold("unlink"));
+    let mut heavy = nodes[0].client();
+    heavy.say("UNLINK t0");
+    holds.iter().for_each(Hold::await_arrival);
     let reply = nodes[1].client().call(&words("EXISTS t0"));
     assert_error(reply, "BUSY a long 'unlink' command");
+    drop(holds);
+    heavy.hears("0");
 }
