@@ -2,6 +2,7 @@
 //!
 //! While clients time out and reconnect, the status must name the overload. Once they have left, their
 //! backlog must be dropped instead of executed. The same load from patient clients is never refused.
+//! Neither load causes an election.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -56,6 +57,7 @@ pub(crate) async fn run(seed: u64) -> Result<String, String> {
     }
 
     let leader = world.leader().ok_or("no member leads")?;
+    let term = world.status(leader).await?.term;
     for n in [leader, (leader + 1) % VOTERS] {
         let checked = async {
             storm(&world, n, &random).await?;
@@ -64,6 +66,9 @@ pub(crate) async fn run(seed: u64) -> Result<String, String> {
         let checked = checked.await;
         checked.map_err(|error| format!("on {}: {error}; {}", name(n), world.statuses()))?;
         world.look()?;
+    }
+    if world.status(leader).await?.term != term {
+        return Err("the overload has caused an election".to_owned());
     }
     Ok(format!("seed={seed} faults=2"))
 }

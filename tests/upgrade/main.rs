@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 
 use kvd::raft::entry::FEATURE_LEVEL;
 use kvd::resp::Reply;
-use kvd_tests::{Node, alone, built, join, leader, transfer_leadership, until};
+use kvd_tests::{Node, QUICK_TIMEOUTS, alone, built, join, leader, transfer_leadership, until};
 
 use self::load::Load;
 
@@ -224,7 +224,11 @@ fn a_member_on_the_release_takes_part_while_the_others_prefer_tls() {
     let old = release();
     let temp = tempfile::tempdir().unwrap();
     let node = |name| Node::new(temp.path(), name, "redb");
-    let secure = |name| node(name).with_tls().with(&["--tls-raft", "prefer"]);
+    let secure = |name| {
+        node(name)
+            .with_tls()
+            .with(&["--tls-raft", "prefer", QUICK_TIMEOUTS])
+    };
     let mut nodes = [node("node0"), secure("node1"), secure("node2")];
     nodes[0].run_from(&old);
     join(&mut nodes);
@@ -246,7 +250,7 @@ fn a_member_on_the_release_takes_part_with_either_secret_of_a_rotation() {
     std::fs::copy(&old, &own).unwrap();
     let node =
         |name, file| Node::new(temp.path(), name, "redb").with(&["--cluster-secret-file", file]);
-    let both = |name| node(name, &new).with(&["--old-cluster-secret-file", &old]);
+    let both = |name| node(name, &new).with(&["--old-cluster-secret-file", &old, QUICK_TIMEOUTS]);
     let mut nodes = [node("node0", &own), both("node1"), both("node2")];
     nodes[0].run_from(&release());
     join(&mut nodes);

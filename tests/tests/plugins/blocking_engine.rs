@@ -16,7 +16,6 @@ fn library() -> &'static str {
 
 fn started(root: &Path) -> Node {
     let gate = format!("gate={}", text(&root.join("gate")));
-    // With this timeout, the closed gate is no hang for minutes.
     let flags = ["--backend-opt", &gate];
     let mut node = Node::new(root, "node", library()).with(&flags);
     node.start();

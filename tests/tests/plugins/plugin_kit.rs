@@ -457,6 +457,7 @@ fn a_followers_stalled_engine_does_not_block_writes() {
             "3600",
             "--maxmemory",
             "32mb",
+            QUICK_TIMEOUTS,
         ]),
     ];
     join(&mut nodes);
