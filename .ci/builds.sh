@@ -1,0 +1,24 @@
+# shellcheck shell=bash
+# The settings of the builds that only check kvd. .ci/run and .ci/release share them, so that neither
+# compiles again what the other has built. Source it after tools.sh.
+
+# Much of the time goes into compiling. Nothing here is rebuilt, debugged or measured.
+export CARGO_INCREMENTAL=0 CARGO_PROFILE_DEV_DEBUG=false CFLAGS='-g0 -O1'
+export CARGO_PROFILE_RELEASE_DEBUG=false CARGO_PROFILE_RELEASE_OPT_LEVEL=0
+
+build_jemalloc() {
+    cargo build --release --locked --package tikv-jemalloc-sys
+}
+
+# The other builds link the jemalloc of the release profile, instead of compiling it again.
+share_jemalloc() {
+    # shellcheck disable=SC2154 # tools.sh sets it.
+    local built=("$target"/release/build/tikv-jemalloc-sys-*/out/lib/libjemalloc_pic.a)
+    [ ! -f "${built[0]}" ] || export JEMALLOC_OVERRIDE=${built[0]}
+}
+
+# Runs a command without these settings, and with a target folder of its own.
+optimised() {
+    env -u CFLAGS -u JEMALLOC_OVERRIDE -u CARGO_PROFILE_RELEASE_DEBUG \
+        -u CARGO_PROFILE_RELEASE_OPT_LEVEL "CARGO_TARGET_DIR=$target/optimised" "$@"
+}
