@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command};
 
 use kvd::resp::Reply;
-use kvd_tests::{Node, QUICK_TIMEOUTS, alone, built, done, free_port, join, leader, text, until};
+use kvd_tests::{Node, QUICK_TIMEOUTS, built, done, free_port, join, leader, shared, text, until};
 use rand::rngs::StdRng;
 use rand::{Rng as _, SeedableRng as _};
 
@@ -146,7 +146,7 @@ fn book(nodes: &[Node], round: usize) -> (u64, String) {
 
 #[test]
 fn restores_from_s3_give_the_digests_that_the_cluster_had() {
-    let _alone = alone();
+    let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
     let mut s3 = S3::new(temp.path());
     s3.start();

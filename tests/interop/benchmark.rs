@@ -5,7 +5,7 @@ use std::process::Command;
 use kvd::resp::Reply;
 use kvd_tests::{
     Node, QUICK_TIMEOUTS, alone, assert_equal_replicas, cluster, cluster_with, leader, repetitions,
-    rounds, until,
+    rounds, shared, until,
 };
 
 /// Requests of each test of redis-benchmark.
@@ -62,13 +62,14 @@ fn benchmark(node: &Node) {
 
 #[test]
 fn redis_benchmark_runs_without_an_error_on_a_single_node() {
-    let _alone = alone();
+    let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
     benchmark(&cluster(temp.path(), &["redb"])[0]);
 }
 
 #[test]
 fn redis_benchmark_runs_without_an_error_on_each_of_three_nodes() {
+    // With the default timeouts, this load alone must cause no election.
     let _alone = alone();
     let temp = tempfile::tempdir().unwrap();
     let nodes = cluster_with(temp.path(), &["redb", "redb", "redb"], &[QUICK_TIMEOUTS]);
@@ -82,7 +83,7 @@ fn redis_benchmark_runs_without_an_error_on_each_of_three_nodes() {
 
 #[test]
 fn redis_benchmark_on_a_survivor_outlives_the_leader() {
-    let _alone = alone();
+    let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
     let mut nodes = cluster_with(temp.path(), &["redb", "redb", "redb"], &[QUICK_TIMEOUTS]);
     for round in 0..rounds(1, 10) {

@@ -9,7 +9,7 @@ use std::net::{Shutdown, TcpStream};
 use std::time::Duration;
 
 use kvd::resp::Reply;
-use kvd_tests::{Client, Node, alone, env_number, repetitions};
+use kvd_tests::{Client, Node, alone, env_number, repetitions, shared};
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 
@@ -409,6 +409,7 @@ fn exec_alike(queued: &[String], ours: &Reply, theirs: &Reply) -> bool {
 
 #[test]
 fn random_requests_are_answered_as_redis_answers_them() {
+    // TTLs are compared, and Redis has no clock that a test can set.
     let _alone = alone();
     let temp = tempfile::tempdir().unwrap();
     let redis = Redis::control(temp.path());
@@ -511,7 +512,7 @@ fn exchange(addr: &str, bytes: &[u8]) -> String {
 
 #[test]
 fn broken_requests_are_answered_as_redis_answers_them() {
-    let _alone = alone();
+    let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
     let redis = Redis::control(temp.path());
     let mut node = Node::new(temp.path(), "node0", "redb");

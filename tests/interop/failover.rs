@@ -254,6 +254,7 @@ fn is_own_limit(name: &str, error: &str) -> bool {
 
 #[test]
 fn clients_ride_through_a_handover_a_crash_and_a_rolling_restart() {
+    // The clients have their default timeouts and retries, which run on real time.
     let _alone = alone();
     let temp = tempfile::tempdir().unwrap();
     let mut nodes = cluster_with(temp.path(), &["redb", "redb", "redb"], &[QUICK_TIMEOUTS]);

@@ -22,6 +22,7 @@ fn succeeds(command: &mut Command) {
 
 #[test]
 fn the_status_page_follows_a_cluster_as_its_members_die() {
+    // The members have the default timeouts, and the page would show an election as a change.
     let (_alone, temp) = (alone(), tempfile::tempdir().unwrap());
     let (nodes, ports) = http::cluster(temp.path());
     let members = nodes.iter().zip(ports).zip(["node0", "node1", MARKUP_NAME]);

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use kvd::resp::Reply;
-use kvd_tests::{Node, alone};
+use kvd_tests::{Node, shared};
 
 use crate::programs::client_script;
 
@@ -78,7 +78,7 @@ fn counts(node: &Node, program: &mut Command, kind: &str) -> String {
 
 #[test]
 fn a_lost_reply_counts_twice_without_a_token_and_once_with_one() {
-    let _alone = alone();
+    let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
     let mut node = Node::new(temp.path(), "node0", "redb");
     node.start();

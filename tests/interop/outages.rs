@@ -118,6 +118,7 @@ fn fill_accept_queue(node: &Node) -> Vec<TcpStream> {
 #[test]
 fn clients_with_timeouts_leave_a_silent_leader() {
     const LIMIT: Duration = Duration::from_secs(45);
+    // The clients must resume within a time that the manual promises.
     let _alone = alone();
     let scripts = [
         "outage_bullmq.js sentinel timeouts",
@@ -144,6 +145,7 @@ fn clients_with_timeouts_leave_a_silent_leader() {
 #[test]
 fn default_job_queues_leave_a_node_that_is_cut_off_from_its_peers() {
     const LIMIT: Duration = Duration::from_secs(15);
+    // The clients must resume within a time that the manual promises.
     let _alone = alone();
     let temp = tempfile::tempdir().unwrap();
     let wired = Wired::start(temp.path(), 3, 3, &[QUICK_TIMEOUTS]);

@@ -1,7 +1,7 @@
 //! Compares Pub/Sub, client tracking and keyspace notifications with redis-server.
 
 use kvd::resp::Reply;
-use kvd_tests::{Client, Node, alone};
+use kvd_tests::{Client, Node, shared};
 
 use crate::programs::Redis;
 
@@ -247,7 +247,7 @@ fn hear(addr: &str, talk: Talk) -> Vec<Vec<Reply>> {
 
 #[test]
 fn push_messages_match_redis() {
-    let _alone = alone();
+    let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
     let redis = Redis::control(temp.path());
     let mut node = Node::new(temp.path(), "node0", "redb");

@@ -305,6 +305,7 @@ fn the_engine_in_the_plugin_guide_builds_and_serves() {
 
 /// Runs the blocks, among which must be one in each of the `languages`.
 fn follow(blocks: Vec<Block>, languages: &[&str]) {
+    // The examples have the default timeouts, and all use one folder.
     let _alone = alone();
     // Use the same directory each time, so that the plugin's dependencies are not recompiled.
     drop(fs::remove_dir_all(kit().join("readme")));

@@ -8,6 +8,7 @@ use crate::programs::Redis;
 
 #[test]
 fn redis_replies_match_the_scripts() {
+    // The scripts check TTLs, and Redis has no clock that a test can set.
     let _alone = alone();
     assert!(replay_on("redis-server-7") > 40);
     assert!(replay_on("redis-server") > 0);

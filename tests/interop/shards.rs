@@ -9,7 +9,7 @@ use kvd::keyspace::slot;
 use kvd::resp::Reply;
 use kvd_tests::patience::Patience;
 use kvd_tests::shards::{Follower, add, even, start, status};
-use kvd_tests::{Node, PATIENCE, alone, done, until};
+use kvd_tests::{Node, PATIENCE, done, shared, until};
 use redis::AsyncCommands as _;
 use redis::cluster::ClusterClient;
 
@@ -53,7 +53,7 @@ fn shard(node: &Node, args: &[&str]) {
 
 #[test]
 fn cluster_clients_see_no_error_while_shards_come_and_go() {
-    let _alone = alone();
+    let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
     let mut shards = Vec::from_iter(
         [3, 1, 1]
@@ -121,7 +121,7 @@ fn run(program: &str, args: &[&str], dir: &Path) -> String {
 
 #[test]
 fn redis_cli_checks_and_rebalances_shards() {
-    let _alone = alone();
+    let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
     let (first, second) = (start(temp.path(), 0, 1, &[]), start(temp.path(), 1, 1, &[]));
     let (addr, keys) = (
@@ -188,7 +188,7 @@ fn redis_cli_checks_and_rebalances_shards() {
 
 #[test]
 fn redis_benchmark_runs_on_three_shards() {
-    let _alone = alone();
+    let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
     let shards = even(temp.path(), 3, 2, &[]);
     let report = run(

@@ -1,8 +1,9 @@
 //! Holds a node's work at a failpoint, for as long as the test needs it to take.
 //!
-//! Each command of the table is a hold point under its name in lower case. A write is held before it
-//! executes. A read is held after it has executed, and keeps its thread and its view meanwhile. The
-//! point `index_step` holds the leader after a step that fills a search index.
+//! A command's name in lower case is a hold point. A write is held before it executes. A read is held
+//! after it has executed, and keeps its thread and its view meanwhile. A plain `GET`, a streamed read,
+//! a search query and a command of the session take other paths, and cannot be held. The point
+//! `index_step` holds the leader after a step that fills a search index.
 
 use std::fs;
 use std::path::PathBuf;

@@ -28,7 +28,7 @@ pub fn shared() -> Permit {
 }
 
 /// Waits until no other process test runs. The test says why in a comment. The machine's speed is no
-/// reason, unless the test is about the default timeouts.
+/// reason, unless the test is about default timeouts, or about another program's clock.
 pub fn alone() -> Permit {
     acquire(Mode::Exclusive)
 }

@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 
 use kvd::raft::entry::FEATURE_LEVEL;
 use kvd::resp::Reply;
-use kvd_tests::{Node, QUICK_TIMEOUTS, alone, built, join, leader, transfer_leadership, until};
+use kvd_tests::{Node, QUICK_TIMEOUTS, built, join, leader, shared, transfer_leadership, until};
 
 use self::load::Load;
 
@@ -126,7 +126,7 @@ fn restart(node: &mut Node, build: &Path) {
 
 #[test]
 fn three_nodes_upgrade_under_load_and_can_roll_back_until_the_level_rises() {
-    let _alone = alone();
+    let _shared = shared();
     let old = release();
     let new = built();
     let temp = tempfile::tempdir().unwrap();
@@ -220,7 +220,7 @@ fn expect_release_refused(nodes: &mut [Node], mut latecomer: Node) {
 
 #[test]
 fn a_member_on_the_release_takes_part_while_the_others_prefer_tls() {
-    let _alone = alone();
+    let _shared = shared();
     let old = release();
     let temp = tempfile::tempdir().unwrap();
     let node = |name| Node::new(temp.path(), name, "redb");
@@ -239,7 +239,7 @@ fn a_member_on_the_release_takes_part_while_the_others_prefer_tls() {
 
 #[test]
 fn a_member_on_the_release_takes_part_with_either_secret_of_a_rotation() {
-    let _alone = alone();
+    let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
     let [old, new] = ["old", "new"].map(|name| {
         let file = temp.path().join(name);

@@ -8,7 +8,7 @@ use kvd::resp::Reply;
 use kvd_tests::sharded::sockets::{Sockets, block_on, eventually};
 use kvd_tests::sharded::{Keys, Load, Network as _, fill};
 use kvd_tests::shards::{add, move_slots, status};
-use kvd_tests::{Node, StopAtEnd, alone, built, join, until};
+use kvd_tests::{Node, StopAtEnd, built, join, shared, until};
 
 use crate::{HOLD, level_of, release, restart, transfer_leadership};
 
@@ -98,7 +98,7 @@ fn drain(second: &Shard, end: u16) {
 
 #[test]
 fn two_shards_upgrade_one_by_one_while_slots_move() {
-    let _alone = alone();
+    let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
     let shards = ["shard0", "shard1"].map(|name| start(temp.path(), name));
     let (net, old_level) = (Sockets::new(1), level_of(&shards[0][0]));

@@ -67,7 +67,8 @@ fn a_dozen_searches_with_large_results_fit_the_container() {
 #[test]
 fn unread_replies_of_transactions_and_writes_fit_the_container() {
     const CLIENTS: u64 = 30;
-    // Apply does not wait for the spool, so the replies of writes pile up while the disk is busy.
+    // Only a deferred batch waits for the spool. On a busy machine each transaction can get an entry of
+    // its own, so that none is deferred and their replies pile up.
     let _alone = alone();
     let temp = tempfile::tempdir().unwrap();
     let node = small_node(temp.path());
