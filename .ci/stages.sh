@@ -33,7 +33,7 @@ run_stage() {
 }
 
 run_all_stages() {
-    local stage job
+    local stage
     # This job has its own process group, to be stopped whole.
     set -m
     (
@@ -43,39 +43,47 @@ run_all_stages() {
             run_stage "$stage"
         done
     ) </dev/null >"$reports/beside.log" 2>&1 &
-    job=$!
+    beside_job=$!
     set +m
-    # shellcheck disable=SC2064 # The variable is local.
-    trap "kill -- -$job 2>/dev/null; rm -rf '$reports'" EXIT
     for stage in "${stages[@]}"; do
         run_stage "$stage"
     done
-    wait "$job"
-    trap 'rm -rf "$reports"' EXIT
-    cat "$reports/beside.log"
+    wait "$beside_job"
+    beside_job=''
 }
 
-# Prints each stage's outcome and time, and fails if one has failed.
+# Prints each stage's outcome and time, and fails unless all have passed. It runs at the exit, so an
+# interrupted run has its report too.
 report_stages() {
-    local stage failed=()
+    local code=$? stage failed=()
+    trap '' INT TERM
+    [ -z "$beside_job" ] || kill -- "-$beside_job" 2>/dev/null || true
+    [ ! -e "$reports/beside.log" ] || cat "$reports/beside.log"
     printf '\n== summary after %d s\n' "$SECONDS"
     for stage in "${known[@]}"; do
-        [ -e "$reports/$stage.line" ] || continue
-        cat "$reports/$stage.line"
-        if [ -e "$reports/$stage.failed" ]; then
-            sed 's/^/    /' "$reports/$stage.failed"
+        [[ " ${selected[*]} " == *" $stage "* ]] || continue
+        if [ -e "$reports/$stage.line" ]; then
+            cat "$reports/$stage.line"
+        else
+            printf '%-12s has not ended\n' "$stage"
+        fi
+        [ ! -e "$reports/$stage.failed" ] || sed 's/^/    /' "$reports/$stage.failed"
+        if [ -e "$reports/$stage.failed" ] || [ ! -e "$reports/$stage.line" ]; then
             failed+=("$stage")
         fi
     done
+    rm -rf "$reports"
     if [ ${#failed[@]} -gt 0 ]; then
         echo "to repeat what has failed: ${KVD_SEED:+KVD_SEED=$KVD_SEED }$0 ${failed[*]}" >&2
         exit 1
     fi
+    exit "$code"
 }
 
 # Runs the stages that are named, or else all of them.
 run_stages() {
-    local stage known=("${first[@]}" "${stages[@]}" "${beside[@]}")
+    local stage
+    known=("${first[@]}" "${stages[@]}" "${beside[@]}")
     for stage in "$@"; do
         if [ "$stage" = -h ] || [ "$stage" = --help ]; then
             # The script's header is its help.
@@ -87,8 +95,10 @@ run_stages() {
             exit 2
         fi
     done
+    selected=("${first[@]}" "${@:-${known[@]}}")
     reports=$(mktemp -d)
-    trap 'rm -rf "$reports"' EXIT
+    beside_job=''
+    trap report_stages EXIT
     # A stage's outcome is shown at once, even if its output is kept for later.
     exec 3>&1
     for stage in "${first[@]}"; do
@@ -98,7 +108,6 @@ run_stages() {
     for stage in "$@"; do
         [[ " ${first[*]} " == *" $stage "* ]] || run_stage "$stage"
     done
-    report_stages
 }
 
 script=$(realpath "$0")

@@ -6,9 +6,9 @@ on:
     - cron: "17 5 * * 1"
   push:
     branches: [main]
-    paths: [Cargo.lock, deny.toml]
+    paths: [Cargo.lock, plugins/lmdb/Cargo.lock, deny.toml]
   pull_request:
-    paths: [Cargo.lock, deny.toml]
+    paths: [Cargo.lock, plugins/lmdb/Cargo.lock, deny.toml]
   workflow_call:
   workflow_dispatch:
 
@@ -24,4 +24,8 @@ jobs:
           persist-credentials: false
       - uses: EmbarkStudios/cargo-deny-action@v2
         with:
+          command: check advisories
+      - uses: EmbarkStudios/cargo-deny-action@v2
+        with:
+          manifest-path: plugins/lmdb/Cargo.toml
           command: check advisories
