@@ -12,10 +12,12 @@ use kvd::raft::log::{
     Body, Flushed, Journal, JournalState, MemoryDisk, MemoryJournal, SyncJob, Visit,
 };
 use kvd::raft::{LogId, Vote};
+use kvd::storage::Costs;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep};
 
 use crate::bugs::{Plant, planted};
+use crate::engine::RunningWrite;
 
 enum Record {
     Append(LogId, Body),
@@ -281,6 +283,8 @@ pub(crate) struct Tasks {
     pub(crate) random: Random,
     /// The delay of each engine job, in milliseconds.
     pub(crate) slow_store_ms: Arc<AtomicU64>,
+    /// Where that delay shows as a call to the engine.
+    pub(crate) engine_costs: Arc<Costs>,
     /// The delay of each batch of entries that is applied, in milliseconds.
     pub(crate) slow_apply_ms: Arc<AtomicU64>,
     /// An additional delay for every job, such as an entry's scripts.
@@ -299,16 +303,17 @@ impl Workers for Tasks {
     fn start(&self, name: &'static str, mut run: Box<dyn FnMut() -> bool + Send>) -> Arc<dyn Wake> {
         let wake = Arc::new(TaskWake(Notify::new()));
         let (own, random) = (wake.clone(), self.random.clone());
-        let slow = match name {
-            "kvd-store" => Some(self.slow_store_ms.clone()),
-            "kvd-apply" => Some(self.slow_apply_ms.clone()),
-            _ => None,
+        let (slow, costs) = match name {
+            "kvd-store" => (self.slow_store_ms.clone(), Some(self.engine_costs.clone())),
+            "kvd-apply" => (self.slow_apply_ms.clone(), None),
+            _ => (Arc::default(), None),
         };
         spawn(async move {
             loop {
                 own.0.notified().await;
                 sleep(latency(&random)).await;
-                if let Some(slow) = &slow {
+                if slow.load(Ordering::Relaxed) > 0 {
+                    let _write = costs.clone().map(RunningWrite::begin);
                     wait_out(|| Duration::from_millis(slow.load(Ordering::Relaxed))).await;
                 }
                 if !run() {

@@ -1,11 +1,13 @@
 //! Simulated engines: their state after a power loss, and the bugs injected into them.
 
-use std::sync::Arc;
+use std::sync::{Arc, mpsc};
+use std::thread::{self, JoinHandle};
 
 use kvd::env::Clock;
 use kvd::keyspace::encoding;
 use kvd::storage::{
-    Caps, Engine, EngineView, Feed, Flow, Limits, Mark, MemoryEngine, Op, Range, Read, Result,
+    Call, Caps, Costs, Engine, EngineView, Feed, Flow, Limits, Mark, MemoryEngine, Op, Range, Read,
+    Result,
 };
 
 use crate::bugs::{Plant, planted};
@@ -22,13 +24,51 @@ pub(crate) fn of_member(n: usize) -> MemoryEngine {
     }
 }
 
-/// The engine as it is given to a node.
-pub(crate) fn opened(engine: &Arc<MemoryEngine>, clock: Arc<dyn Clock>) -> Arc<dyn Engine> {
-    let engine = engine.clone();
-    if planted(Plant::LocalExpiry) {
-        Arc::new(OwnClock { engine, clock })
-    } else {
-        engine
+/// The engine as it is given to a node, which finds its running calls in `costs`.
+pub(crate) fn opened(
+    engine: &Arc<MemoryEngine>,
+    costs: Arc<Costs>,
+    clock: Arc<dyn Clock>,
+) -> Arc<dyn Engine> {
+    Arc::new(OpenEngine {
+        engine: engine.clone(),
+        costs,
+        expiry_clock: planted(Plant::LocalExpiry).then_some(clock),
+    })
+}
+
+/// A write that is inside the engine, as a node's watchdog sees it, until this is dropped.
+///
+/// A real call takes no simulated time. So a thread stays in the call, and does nothing else.
+pub(crate) struct RunningWrite {
+    release: mpsc::Sender<()>,
+    thread: Option<JoinHandle<()>>,
+}
+
+impl RunningWrite {
+    pub(crate) fn begin(costs: Arc<Costs>) -> Self {
+        let (enter, entered) = mpsc::channel();
+        let (release, released) = mpsc::channel();
+        let thread = thread::spawn(move || {
+            costs.count(Call::Write, || {
+                enter.send(()).expect("the caller waits");
+                released.recv().expect("the drop releases it");
+            });
+        });
+        entered.recv().expect("the thread enters the call");
+        RunningWrite {
+            release,
+            thread: Some(thread),
+        }
+    }
+}
+
+impl Drop for RunningWrite {
+    fn drop(&mut self) {
+        self.release.send(()).expect("the thread waits");
+        if let Some(thread) = self.thread.take() {
+            thread.join().expect("the thread does not panic");
+        }
     }
 }
 
@@ -75,25 +115,28 @@ pub(crate) fn has_deltas(engine: &MemoryEngine) -> bool {
     found
 }
 
-/// An injected bug: a record disappears as soon as it has expired by the node's own clock.
-struct OwnClock {
+struct OpenEngine {
     engine: Arc<MemoryEngine>,
-    clock: Arc<dyn Clock>,
+    costs: Arc<Costs>,
+    /// An injected bug: a record disappears as soon as it has expired by the node's own clock.
+    expiry_clock: Option<Arc<dyn Clock>>,
 }
 
-impl OwnClock {
+impl OpenEngine {
     /// Whether the record has expired by this node's clock; see the layout in kvd's `keyspace`.
     fn due(&self, key: &[u8], record: &[u8]) -> bool {
+        let Some(clock) = &self.expiry_clock else {
+            return false;
+        };
         let expires = || {
             let at: [u8; 8] = record.get(14..22)?.try_into().ok()?;
             (record[1] & 1 == 1).then_some(u64::from_le_bytes(at))
         };
-        key.first() == Some(&encoding::RECORD)
-            && expires().is_some_and(|at| at <= self.clock.wall_ms())
+        key.first() == Some(&encoding::RECORD) && expires().is_some_and(|at| at <= clock.wall_ms())
     }
 }
 
-impl Read for OwnClock {
+impl Read for OpenEngine {
     fn get(&self, key: &[u8], out: &mut dyn FnMut(&[u8])) -> Result<bool> {
         let mut due = false;
         let found = self.engine.get(key, &mut |value| {
@@ -115,7 +158,7 @@ impl Read for OwnClock {
     }
 }
 
-impl Engine for OwnClock {
+impl Engine for OpenEngine {
     fn name(&self) -> &str {
         self.engine.name()
     }
@@ -170,5 +213,13 @@ impl Engine for OwnClock {
 
     fn close(&self) -> Result<()> {
         self.engine.close()
+    }
+
+    fn costs(&self) -> Option<&Costs> {
+        Some(&self.costs)
+    }
+
+    fn is_slow(&self) -> bool {
+        self.engine.is_slow()
     }
 }

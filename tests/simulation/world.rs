@@ -17,7 +17,7 @@ use kvd::raft::log::LogStore;
 use kvd::raft::transport::NoAuth;
 use kvd::resp::Reply;
 use kvd::server::RespServer;
-use kvd::storage::{Caps, Engine as _, MemoryEngine};
+use kvd::storage::{Caps, Costs, Engine as _, MemoryEngine};
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
@@ -204,11 +204,13 @@ impl World {
         let random = Random::from_seed(self.random.next());
         let scope = NodeScope::new(random.clone(), true);
         let member = &mut self.members[n];
+        let engine_costs = Arc::new(Costs::new(|| Duration::ZERO));
         let env = Env {
             net: self.wires.at(n),
             workers: Arc::new(Tasks {
                 random: random.clone(),
                 slow_store_ms: member.slow_store_ms.clone(),
+                engine_costs: engine_costs.clone(),
                 slow_apply_ms: member.slow_apply_ms.clone(),
                 job_time: self.job_time,
             }),
@@ -258,7 +260,9 @@ impl World {
             io_runtime: Handle::current(),
             watchdog_runtime: Handle::current(),
             scope: scope.clone(),
-            open_engine: Arc::new(move |_| Ok(engine::opened(&engine, clock.clone()))),
+            open_engine: Arc::new(move |_| {
+                Ok(engine::opened(&engine, engine_costs.clone(), clock.clone()))
+            }),
             open_log: Arc::new(move |_, _, on_fatal| {
                 let journal = SimJournal::open(disk.clone(), random.clone());
                 Ok(LogStore::over(Box::new(journal), on_fatal))
