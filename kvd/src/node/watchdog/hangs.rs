@@ -106,7 +106,8 @@ impl CallTimer {
         let calls = calls
             .into_iter()
             .filter_map(|(wait, number)| Some((wait, number?)));
-        let timed = calls.chain(engine_calls(core)).map(|call| {
+        let lacked_room = self.running.keys().any(|(wait, _)| *wait == Wait::Room);
+        let timed = calls.chain(engine_calls(core, lacked_room)).map(|call| {
             let before = self.running.get(&call);
             (call, before.map_or(Duration::ZERO, |time| *time + elapsed))
         });
@@ -186,11 +187,14 @@ impl CallTimer {
     }
 }
 
-fn engine_calls(core: &Core) -> Vec<(Wait, u64)> {
+fn engine_calls(core: &Core, lacked_room: bool) -> Vec<(Wait, u64)> {
     // Other calls may have to wait for a rewrite. That is a fault only where it stops the cluster.
     let is_rewriting = core.is_rewriting();
+    // A sidelined leader's proposer stops waiting for room. That must not end the hang.
+    let flusher = core.machine.flusher();
+    let is_held_up = flusher.is_throttled() || lacked_room && flusher.is_full();
     let stops_others = core.term_led_by_raft().is_some() && core.alone().is_none()
-        || core.vitals.sidelined().is_some() && core.machine.flusher().is_throttled();
+        || core.vitals.sidelined().is_some() && is_held_up;
     let calls = core
         .engine_calls()
         .into_iter()
@@ -200,8 +204,7 @@ fn engine_calls(core: &Core) -> Vec<(Wait, u64)> {
             Call::Replace | Call::Compact => (Wait::Rewrite, number),
         });
     let applied = core.machine.progress().current().index;
-    let lacks_room =
-        core.machine.flusher().is_throttled() && !core.machine.awaits_large_checkpoint();
+    let lacks_room = is_held_up && !core.machine.awaits_large_checkpoint();
     let room = lacks_room.then_some((Wait::Room, applied));
     let counts = |(wait, _): &(Wait, u64)| *wait == Wait::Rewrite || !is_rewriting || stops_others;
     calls.chain(room).filter(counts).collect()

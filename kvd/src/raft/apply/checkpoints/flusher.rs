@@ -219,6 +219,11 @@ impl Flusher {
         self.stalls.is_running()
     }
 
+    /// Whether the backlog is at its limit, even if no entry waits.
+    pub(crate) fn is_full(&self) -> bool {
+        self.checkpoints.pressure() >= 1.0
+    }
+
     /// Whether a read of the engine may have to wait for the flusher now.
     pub(crate) fn may_block_reads(&self) -> bool {
         self.store.writes_may_block_reads() && self.throttle.is_flushing()
