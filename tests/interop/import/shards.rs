@@ -279,7 +279,8 @@ fn a_slot_that_migrates_to_a_new_shard_holds_the_cutover_and_arrives() {
     let to = new.redis.addr.replace(':', " ");
     shards[0].ok(&format!("MIGRATE {to} \"\" 0 50000 KEYS {keys}"));
     assert_eq!(run(&mut node.client(), "IMPORT CUTOVER"), Reply::Ok);
-    importer.says("the cutover waits");
+    // The importer may find the migration before the cutover does. Either way it waits.
+    importer.says("slot 3300 is migrating");
     let scan = ["import", &url, "--dry-run", "--addr", &node.addr()];
     kvd_tests::refused(&scan, 78, "slot 3300 is migrating");
 
