@@ -6,7 +6,7 @@ use std::time::Duration;
 use kvd::archive::{Bucket, BucketLimits, Objects as _};
 use kvd_tests::s3::{BUCKET, S3};
 use kvd_tests::tls::Authority;
-use kvd_tests::{shared, text, until};
+use kvd_tests::{alone, shared, text, until};
 
 fn open(s3: &S3, limits: BucketLimits, variables: &[(&str, &str)]) -> io::Result<Bucket> {
     let mut all = s3.variables();
@@ -43,7 +43,8 @@ fn get(bucket: &Bucket, path: &str) -> io::Result<Vec<u8>> {
 
 #[test]
 fn a_transfer_that_makes_progress_may_take_any_time() {
-    let _shared = shared();
+    // The client's limits run on real time, so the store must keep its pace.
+    let _alone = alone();
     let s3 = S3::start(None);
     let (bucket, object) = (open(&s3, impatient(1500), &[]).unwrap(), data(8 << 20));
     // Each takes longer than the stall and the allowance for buffers together.
@@ -92,7 +93,8 @@ fn a_stalled_request_fails() {
 
 #[test]
 fn a_download_continues_where_it_has_stalled() {
-    let _shared = shared();
+    // The client's limits run on real time, so the store must keep its pace.
+    let _alone = alone();
     let s3 = S3::start(None);
     let bucket = open(&s3, impatient(300), &[]).unwrap();
     s3.state().objects.insert("db/log/a".into(), data(450));
