@@ -106,8 +106,7 @@ impl CallTimer {
         let calls = calls
             .into_iter()
             .filter_map(|(wait, number)| Some((wait, number?)));
-        let lacked_room = self.running.keys().any(|(wait, _)| *wait == Wait::Room);
-        let timed = calls.chain(engine_calls(core, lacked_room)).map(|call| {
+        let timed = calls.chain(engine_calls(core, &self.running)).map(|call| {
             let before = self.running.get(&call);
             (call, before.map_or(Duration::ZERO, |time| *time + elapsed))
         });
@@ -187,12 +186,14 @@ impl CallTimer {
     }
 }
 
-fn engine_calls(core: &Core, lacked_room: bool) -> Vec<(Wait, u64)> {
+/// `before` has the calls of the last sample.
+fn engine_calls(core: &Core, before: &BTreeMap<(Wait, u64), Duration>) -> Vec<(Wait, u64)> {
     // Other calls may have to wait for a rewrite. That is a fault only where it stops the cluster.
     let is_rewriting = core.is_rewriting();
+    let room_wait = (Wait::Room, core.machine.progress().current().index);
     // A sidelined leader's proposer stops waiting for room. That must not end the hang.
     let flusher = core.machine.flusher();
-    let is_held_up = flusher.is_throttled() || lacked_room && flusher.is_full();
+    let is_held_up = flusher.is_throttled() || before.contains_key(&room_wait) && flusher.is_full();
     let stops_others = core.term_led_by_raft().is_some() && core.alone().is_none()
         || core.vitals.sidelined().is_some() && is_held_up;
     let calls = core
@@ -203,9 +204,8 @@ fn engine_calls(core: &Core, lacked_room: bool) -> Vec<(Wait, u64)> {
             Call::Write | Call::Sync => (Wait::EngineWrite, number),
             Call::Replace | Call::Compact => (Wait::Rewrite, number),
         });
-    let applied = core.machine.progress().current().index;
     let lacks_room = is_held_up && !core.machine.awaits_large_checkpoint();
-    let room = lacks_room.then_some((Wait::Room, applied));
+    let room = lacks_room.then_some(room_wait);
     let counts = |(wait, _): &(Wait, u64)| *wait == Wait::Rewrite || !is_rewriting || stops_others;
     calls.chain(room).filter(counts).collect()
 }
