@@ -15,6 +15,18 @@ check() {
     "$@" || echo "$*" >>"$reports/$stage.failed"
 }
 
+# Copies a stage's output to a file. An interrupted stage can still write its last lines.
+keep_output() {
+    trap '' INT TERM
+    exec tee "$reports/$1.output"
+}
+
+# Repeats how a stage's first tests have failed, since that is far from the end of a long log.
+show_panics() {
+    grep -a -m 10 -A 4 "^thread '.* panicked at " "$reports/$1.output" | cut -c 1-200 |
+        sed 's/^/    | /' || true
+}
+
 run_stage() {
     local stage=$1 began=$SECONDS code outcome=passed
     printf '\n== %s\n' "$stage"
@@ -23,7 +35,7 @@ run_stage() {
     (
         set -e
         "stage_$stage"
-    )
+    ) > >(keep_output "$stage")
     code=$?
     set -e
     [ $code -eq 0 ] || echo "the stage ended with exit code $code" >>"$reports/$stage.failed"
@@ -67,7 +79,10 @@ report_stages() {
         else
             printf '%-12s has not ended\n' "$stage"
         fi
-        [ ! -e "$reports/$stage.failed" ] || sed 's/^/    /' "$reports/$stage.failed"
+        if [ -e "$reports/$stage.failed" ]; then
+            sed 's/^/    /' "$reports/$stage.failed"
+            show_panics "$stage"
+        fi
         if [ -e "$reports/$stage.failed" ] || [ ! -e "$reports/$stage.line" ]; then
             failed+=("$stage")
         fi
