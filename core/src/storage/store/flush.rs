@@ -72,6 +72,20 @@ impl Store {
         Ok(flushed.generation.bytes)
     }
 
+    /// Ends the open generation, unless more than `keys_max` keys are unflushed. Returns the last
+    /// sealed memtable and the number of keys. A flush up to that memtable takes no later batch.
+    #[doc(hidden)]
+    pub fn seal_at_most(&self, keys_max: usize) -> Option<(u64, usize)> {
+        let mut writer = self.shared.writer();
+        let keys = writer.counters().unflushed.changes;
+        if keys > keys_max {
+            return None;
+        }
+        writer.seal();
+        self.shared.publish(&writer);
+        Some((writer.current.sequence(), keys))
+    }
+
     fn after_write(&self) {
         if let Some(short_writes) = &self.short_writes {
             short_writes.give_readers_a_turn(|| self.shared.engine_gets.load(Ordering::Relaxed));

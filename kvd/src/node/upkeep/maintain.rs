@@ -229,7 +229,13 @@ impl Maintenance {
             // A volatile engine has no checkpoint that would flush a larger backlog.
             let is_cheap = is_trickle || !durable_engine;
             if is_cheap && (idle || flushed.1.elapsed() >= FLUSH_INTERVAL) {
-                self.core.machine.store_all().await;
+                // This flush has no turn, and a large entry may have been applied meanwhile.
+                let keys_max = if durable_engine {
+                    TRICKLE_KEYS_MAX
+                } else {
+                    usize::MAX
+                };
+                self.core.machine.flusher().store_at_most(keys_max).await;
                 flushed.1 = Instant::now();
             }
             if let Err(error) = self.core.machine.retire_spools().await {

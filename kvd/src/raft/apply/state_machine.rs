@@ -303,7 +303,7 @@ impl StateMachine {
 
     /// Flushes everything and runs one sweep step; returns whether more is left to sweep.
     pub async fn store_all(&self) -> bool {
-        self.inner.flusher.store_all().await
+        self.inner.flusher.store_at_most(usize::MAX).await
     }
 
     /// Whether one entry has kept the apply worker busy for long, but less than `limit`, or is still

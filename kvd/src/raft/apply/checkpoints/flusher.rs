@@ -37,7 +37,8 @@ const SWEEP_STEPS: usize = 16;
 enum FlushJob {
     /// A checkpoint if one is due, or else the queued short writes.
     WriteDue,
-    FlushAll {
+    Flush {
+        keys_max: usize,
         done: oneshot::Sender<bool>,
     },
     Sweep {
@@ -247,9 +248,10 @@ impl Flusher {
         self.checkpoints.has_reached(share)
     }
 
-    /// Flushes everything and runs one sweep step; returns whether more is left to sweep.
-    pub(crate) async fn store_all(&self) -> bool {
-        let asked = self.worker.ask(|done| FlushJob::FlushAll { done });
+    /// Flushes everything, unless that is more than `keys_max` keys when the flush begins. Then runs
+    /// one sweep step, and returns whether more is left to sweep.
+    pub(crate) async fn store_at_most(&self, keys_max: usize) -> bool {
+        let asked = self.worker.ask(|done| FlushJob::Flush { keys_max, done });
         asked.await.unwrap_or(false)
     }
 
@@ -349,7 +351,7 @@ impl FlushWorker {
         match job {
             FlushJob::WriteDue if self.checkpoints.is_due() => self.checkpoint(None),
             FlushJob::WriteDue => self.write_queued(),
-            FlushJob::FlushAll { done } => match self.store_all() {
+            FlushJob::Flush { keys_max, done } => match self.store_at_most(keys_max) {
                 Ok(()) => self.sweep(1, done),
                 Err(error) => self.engine_failed(&error),
             },
@@ -475,7 +477,19 @@ impl FlushWorker {
 
     fn store_all(&self) -> storage::Result<()> {
         let (work, wanted) = (self.checkpoints.applied(), self.store.newest());
-        let keys = self.store.waiting().changes;
+        self.store_through(wanted, work, self.store.waiting().changes)
+    }
+
+    fn store_at_most(&self, keys_max: usize) -> storage::Result<()> {
+        let work = self.checkpoints.applied();
+        match self.store.seal_at_most(keys_max) {
+            Some((wanted, keys)) => self.store_through(wanted, work, keys),
+            None => Ok(()),
+        }
+    }
+
+    /// Flushes up to the memtable `wanted`, which covers this replay `work` and so many `keys`.
+    fn store_through(&self, wanted: u64, work: Duration, keys: usize) -> storage::Result<()> {
         while self.store_some(wanted)? > 0 {}
         self.checkpoints.set_flushed(work, keys);
         Ok(())

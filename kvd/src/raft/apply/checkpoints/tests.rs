@@ -148,6 +148,31 @@ async fn a_stalled_engine_delays_no_reply() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_small_flush_leaves_a_backlog_that_has_grown_since_its_request() {
+    let barrier = Arc::new(Barrier::default());
+    let (_temp, mut machine) = machine(engine_behind(&barrier), Arc::new(Unseen));
+    let flusher = machine.flusher().clone();
+    apply(&mut machine, set(1, "first", "1")).await;
+    // The first flush blocks in the engine, and the second is queued behind it.
+    let mut first = Box::pin(flusher.store_at_most(10));
+    assert!((&mut first).now_or_never().is_none());
+    tokio::task::block_in_place(|| barrier.wait_for_one());
+    let mut second = Box::pin(flusher.store_at_most(10));
+    assert!((&mut second).now_or_never().is_none());
+    for index in 2..=21 {
+        apply(&mut machine, set(index, &format!("key:{index}"), "1")).await;
+    }
+    barrier.open();
+    first.await;
+    second.await;
+    let left = machine.store().waiting().changes;
+    assert!(left >= 20, "{left}");
+    flusher.store_at_most(left).await;
+    assert_eq!(machine.store().waiting().changes, 0);
+    machine.close().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn apply_blocks_at_the_unflushed_limit_until_a_flush_ends() {
     let barrier = Arc::new(Barrier::default());
     let observer = Arc::new(Watching::default());
