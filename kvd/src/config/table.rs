@@ -261,7 +261,7 @@ settings! {
         /// Appear to clients as a Redis Cluster, which shards require, instead of a standalone server
         cluster_enabled: bool = true, Bool;
         /// Highest redis_version to report; 7.0 is for programs that depend on that number.
-        /// Commands behave the same either way
+        /// It also changes a few replies of ACL LOG, CLIENT LIST and XREADGROUP
         redis_version: Redis = Redis::NEWEST, REDIS_VERSIONS, Live;
         /// Allow the DEBUG command; local allows it on loopback connections only
         enable_debug_command: DebugCommand = DebugCommand::Local, DEBUG_ACCESS;
