@@ -109,6 +109,8 @@ mod points {
         "passed_write",
         // An overloaded queue still executes the work of closed connections.
         "kept_backlog",
+        // The hang of a full table ends when no writer waits for room any longer.
+        "ended_hang",
         // The target of a move serves its slots before the source has decided.
         "served_undecided",
         // The source of a move accepts writes to slots that it has frozen.

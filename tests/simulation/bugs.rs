@@ -39,7 +39,7 @@ pub(crate) enum Rarity {
 }
 
 /// Every bug, by name.
-pub(crate) const ALL: [(&str, Plant, Rarity); 17] = [
+pub(crate) const ALL: [(&str, Plant, Rarity); 18] = [
     ("early-sync", Plant::EarlySync, Rarity::Common),
     ("early-vote", Plant::EarlyVote, Rarity::Common),
     ("forgotten-vote", Plant::ForgottenVote, Rarity::Common),
@@ -85,6 +85,7 @@ pub(crate) const ALL: [(&str, Plant, Rarity); 17] = [
         Plant::Within("kept_backlog"),
         Rarity::Common,
     ),
+    ("ended-hang", Plant::Within("ended_hang"), Rarity::Rare),
 ];
 
 impl Plant {
@@ -95,6 +96,7 @@ impl Plant {
             Plant::Within("served_undecided" | "written_frozen") => Scenario::ShardHistories,
             Plant::Within("kept_pop" | "passed_write") => Scenario::Impatient,
             Plant::Within("kept_backlog") => Scenario::Overload,
+            Plant::Within("ended_hang") => Scenario::Liveness,
             _ => Scenario::RandomFaults,
         }
     }

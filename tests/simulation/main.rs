@@ -277,7 +277,7 @@ fn all(part: Part) -> ExitCode {
 /// The scenarios of a seed, and how often each runs: a second run checks determinism.
 fn scenarios(seed: u64, first: u64) -> [(Scenario, usize); 10] {
     let every = |seeds: u64| usize::from((seed - first).is_multiple_of(seeds));
-    // Only even seeds run all workloads.
+    // Only even seeds run all workloads, and have five voters in the liveness scenario.
     let is_first_even = seed == first.next_multiple_of(2);
     [
         (
@@ -285,7 +285,10 @@ fn scenarios(seed: u64, first: u64) -> [(Scenario, usize); 10] {
             every(SHARDS_EVERY) + usize::from(seed == first),
         ),
         (Scenario::ShardChanges, every(SHARDS_EVERY)),
-        (Scenario::Liveness, every(LIVENESS_EVERY)),
+        (
+            Scenario::Liveness,
+            every(LIVENESS_EVERY).max(usize::from(is_first_even)),
+        ),
         (Scenario::Degraded, every(DEGRADED_EVERY)),
         (
             Scenario::Impatient,

@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use kvd_core::planted;
 use kvd_core::storage::Call;
 use tokio::time::Instant;
 
@@ -193,7 +194,8 @@ fn engine_calls(core: &Core, before: &BTreeMap<(Wait, u64), Duration>) -> Vec<(W
     let room_wait = (Wait::Room, core.machine.progress().current().index);
     // A sidelined leader's proposer stops waiting for room. That must not end the hang.
     let flusher = core.machine.flusher();
-    let is_held_up = flusher.is_throttled() || before.contains_key(&room_wait) && flusher.is_full();
+    let was_waiting = before.contains_key(&room_wait) && !planted!("ended_hang");
+    let is_held_up = flusher.is_throttled() || was_waiting && flusher.is_full();
     let stops_others = core.term_led_by_raft().is_some() && core.alone().is_none()
         || core.vitals.sidelined().is_some() && is_held_up;
     let calls = core
