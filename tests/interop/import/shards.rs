@@ -272,6 +272,11 @@ fn a_slot_that_migrates_to_a_new_shard_holds_the_cutover_and_arrives() {
     new.awaits("CLUSTER INFO", "cluster_slots_ok:16384");
     new.awaits("CLUSTER INFO", "cluster_state:ok");
     shards[0].awaits("CLUSTER NODES", &new.id);
+    // The new node's arrival can make the importer wait for the cluster to settle.
+    shards[0].ok("SET {b}joined 1");
+    until("the importer replicates", || {
+        run(&mut node.client(), "EXISTS {b}joined") == Reply::Int(1)
+    });
     let set_slot = |state, id: &str| format!("CLUSTER SETSLOT {SLOT_OF_B} {state} {id}");
     new.ok(&set_slot("IMPORTING", &shards[0].id));
     shards[0].ok(&set_slot("MIGRATING", &new.id));
@@ -279,8 +284,7 @@ fn a_slot_that_migrates_to_a_new_shard_holds_the_cutover_and_arrives() {
     let to = new.redis.addr.replace(':', " ");
     shards[0].ok(&format!("MIGRATE {to} \"\" 0 50000 KEYS {keys}"));
     assert_eq!(run(&mut node.client(), "IMPORT CUTOVER"), Reply::Ok);
-    // The importer may find the migration before the cutover does. Either way it waits.
-    importer.says("slot 3300 is migrating");
+    importer.says("the cutover waits");
     let scan = ["import", &url, "--dry-run", "--addr", &node.addr()];
     kvd_tests::refused(&scan, 78, "slot 3300 is migrating");
 
