@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use kvd::resp::Reply;
 use kvd_tests::{
-    Client, Node, QUICK_TIMEOUTS, StopAtEnd, cluster_with, follower, join, leader, request, shared,
+    Client, Hold, Node, QUICK_TIMEOUTS, StopAtEnd, cluster_with, join, leader, request, shared,
     until,
 };
 
@@ -101,20 +101,21 @@ fn storm(node: &Node, command: &[&str], writes: usize, held: usize, meanwhile: i
 
 fn light_client_is_served(node: &Node) {
     let mut light = node.client();
+    light.asks("SET light 0", "OK");
     for n in 1..=3 {
         light.asks("INCR light", &n.to_string());
         light.asks("GET light", &n.to_string());
     }
 }
 
-/// Counts the runs of [`SLOW_SCRIPT`] between the writes of a light client.
-fn light_writer_waits_for_about_one_script(node: &Node) {
-    let mut light = node.client();
-    for write in ["INCRBY n 0", "EVAL return(redis.call('INCRBY','n',0)) 0"] {
-        let first = number(&mut light, write);
-        let last = (0..6).map(|_| number(&mut light, write)).max().unwrap();
-        assert!(last - first <= 12, "{write}: {} scripts", last - first);
-    }
+/// A leader that takes long for [`SLOW_SCRIPT`] until the hold is dropped, and its follower.
+fn cluster_with_slow_scripts(root: &Path) -> ([Node; 2], Hold) {
+    let mut nodes = ["node0", "node1"].map(|name| Node::new(root, name, "redb").holdable());
+    join(&mut nodes);
+    let leading = leader(&nodes);
+    nodes.swap(0, leading);
+    let slow = nodes[0].slow_down("type", Duration::from_millis(100));
+    (nodes, slow)
 }
 
 #[test]
@@ -127,8 +128,7 @@ fn a_storm_of_large_values_fits_the_container() {
     // A quick machine would keep up.
     delay(&node, "sync", Duration::from_millis(20), "groups/0/log");
     for writes in [0, 1] {
-        node.client()
-            .asks("CONFIG RESETSTAT; SET light 0", "OK; OK");
+        node.client().asks("CONFIG RESETSTAT", "OK");
         storm(
             &node,
             &["SET", "large", &"x".repeat(1_000_000)],
@@ -142,18 +142,51 @@ fn a_storm_of_large_values_fits_the_container() {
 }
 
 #[test]
-fn a_storm_of_scripts_lets_light_writers_pass_on_any_member() {
+fn a_storm_of_scripts_ends_with_its_clients_on_any_member() {
     let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
-    let mut nodes = ["node0", "node1"].map(|name| Node::new(temp.path(), name, "redb").holdable());
-    join(&mut nodes);
-    let leading = &nodes[leader(&nodes)];
-    let _slow = leading.slow_down("type", Duration::from_millis(100));
-    for stormed in [leading, follower(&nodes)] {
+    let (nodes, _slow) = cluster_with_slow_scripts(temp.path());
+    for stormed in &nodes {
         storm(stormed, &["EVAL", SLOW_SCRIPT, "0"], 0, 0, || {
-            nodes
-                .iter()
-                .for_each(light_writer_waits_for_about_one_script)
+            nodes.iter().for_each(light_client_is_served)
+        });
+    }
+}
+
+/// The leader admits scripts by the time of a commit, so only the order is independent of the machine.
+#[test]
+fn light_writers_pass_waiting_scripts_on_any_member() {
+    const WAITING: usize = CLIENTS * 3 / 4;
+    let _shared = shared();
+    for (busy, light) in [(0, 0), (0, 1), (1, 0), (1, 1)] {
+        // A script's class follows its measured time. Only its first run is short on any machine.
+        let temp = tempfile::tempdir().unwrap();
+        let (nodes, slow) = cluster_with_slow_scripts(temp.path());
+        let run_script = |client: &mut Client| {
+            let reply = client.call(&["EVAL", SLOW_SCRIPT, "0"]);
+            assert!(!reply.is_error(), "{}", shown(&reply));
+        };
+        run_script(&mut nodes[busy].client());
+        let is_over = AtomicBool::new(false);
+        thread::scope(|scope| {
+            let (_slow, _stop) = (slow, StopAtEnd(&is_over));
+            for _ in 0..CLIENTS {
+                scope.spawn(|| {
+                    let mut client = nodes[busy].client();
+                    while !is_over.load(SeqCst) {
+                        run_script(&mut client);
+                    }
+                });
+            }
+            let mut client = nodes[light].client();
+            for write in ["INCRBY n 0", "EVAL return(redis.call('INCRBY','n',0)) 0"] {
+                until("the scripts wait", || {
+                    item(&nodes[0], "queuestat_writes", "waiting") as usize >= WAITING
+                });
+                let before = number(&mut client, "GET n");
+                let scripts = number(&mut client, write) - before;
+                assert!(scripts < WAITING / 2, "{write}: after {scripts} scripts");
+            }
         });
     }
 }
@@ -168,6 +201,9 @@ fn a_storm_of_costly_reads_lets_other_reads_pass() {
     let members: String = (0..2000).map(|n| format!(" member:{n}")).collect();
     node.client().run(&format!("SADD set{members}"));
     let _slow = node.slow_down("sintercard", 3 * STORM_PATIENCE);
+    // The node learns that this read is long. Otherwise the storm would begin with a burst of short
+    // reads, which the node serves even after their clients have left.
+    node.client().asks("SINTERCARD 2 set set", "2000");
     storm(
         &node,
         &["SINTERCARD", "2", "set", "set"],
