@@ -27,6 +27,8 @@ const STORM_PATIENCE: Duration = Duration::from_secs(1);
 /// It takes as long as the leader's TYPE is held.
 const SLOW_SCRIPT: &str = "redis.call('TYPE', 'n') return redis.call('INCR', 'n')";
 
+const COSTLY_READ: [&str; 4] = ["SINTERCARD", "2", "set", "set"];
+
 /// An item of a field of INFO; 0 if it is absent.
 fn item(node: &Node, field: &str, name: &str) -> f64 {
     let items = node.info(field).unwrap_or_default();
@@ -159,7 +161,7 @@ fn light_writers_pass_waiting_scripts_on_any_member() {
     const WAITING: usize = CLIENTS * 3 / 4;
     let _shared = shared();
     for (busy, light) in [(0, 0), (0, 1), (1, 0), (1, 1)] {
-        // A script's class follows its measured time. Only its first run is short on any machine.
+        // A slow machine could make the light script count as long, except in its first run.
         let temp = tempfile::tempdir().unwrap();
         let (nodes, slow) = cluster_with_slow_scripts(temp.path());
         let run_script = |client: &mut Client| {
@@ -191,27 +193,47 @@ fn light_writers_pass_waiting_scripts_on_any_member() {
     }
 }
 
-#[test]
-fn a_storm_of_costly_reads_lets_other_reads_pass() {
-    let _shared = shared();
-    let temp = tempfile::tempdir().unwrap();
-    let mut node = Node::new(temp.path(), "node0", "redb").holdable();
+/// Starts a node which has learnt that [`COSTLY_READ`] is long.
+fn node_with_costly_read(root: &Path) -> Node {
+    let mut node = Node::new(root, "node0", "redb").holdable();
     node.start();
     // This is too much work for the socket's thread.
     let members: String = (0..2000).map(|n| format!(" member:{n}")).collect();
     node.client().run(&format!("SADD set{members}"));
+    let _slow = node.slow_down("sintercard", Duration::from_millis(200));
+    assert_eq!(node.client().call(&COSTLY_READ), Reply::Int(2000));
+    node
+}
+
+/// With a read that counts as short, the storm would begin as a burst, which the node serves whole.
+#[test]
+fn a_storm_of_costly_reads_ends_with_its_clients() {
+    let _shared = shared();
+    let temp = tempfile::tempdir().unwrap();
+    let node = node_with_costly_read(temp.path());
     let _slow = node.slow_down("sintercard", 3 * STORM_PATIENCE);
-    // The node learns that this read is long. Otherwise the storm would begin with a burst of short
-    // reads, which the node serves even after their clients have left.
-    node.client().asks("SINTERCARD 2 set set", "2000");
-    storm(
-        &node,
-        &["SINTERCARD", "2", "set", "set"],
-        0,
-        READ_WORKERS,
-        || node.client().asks("SUNION a b", "[]"),
-    );
+    storm(&node, &COSTLY_READ, 0, READ_WORKERS, || {});
     assert!(item(&node, "queuestat_long_reads", "refused") > 0.0);
+}
+
+#[test]
+fn other_reads_pass_costly_ones_that_hold_all_their_workers() {
+    let _shared = shared();
+    let temp = tempfile::tempdir().unwrap();
+    let node = node_with_costly_read(temp.path());
+    let hold = node.hold("sintercard");
+    let mut clients: Vec<Client> = (0..CLIENTS).map(|_| node.client()).collect();
+    for client in &mut clients {
+        client.send(&COSTLY_READ).unwrap();
+    }
+    until("costly reads wait for a worker", || {
+        item(&node, "queuestat_workers", "waiting") > 0.0
+    });
+    node.client().asks("SUNION a b; SDIFF set set", "[]; []");
+    drop(hold);
+    for client in &mut clients {
+        assert_eq!(client.receive().unwrap(), Reply::Int(2000));
+    }
 }
 
 const NEVER_BUSY: [&str; 2] = ["--busy-reply-threshold", "100000"];

@@ -38,7 +38,7 @@ fn large_checkpoints(nodes: &[Node]) -> Vec<String> {
 #[test]
 fn members_checkpoint_in_turn_and_pass_over_one_that_hangs() {
     let (_shared, temp) = (shared(), tempfile::tempdir().unwrap());
-    let flags = ["--log-level=debug", "--election-timeout=1s"];
+    let flags = ["--log-level=debug"];
     let mut nodes =
         ["node0", "node1", "node2"].map(|name| Node::new(temp.path(), name, "redb").with(&flags));
     join(&mut nodes);

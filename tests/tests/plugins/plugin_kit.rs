@@ -299,7 +299,11 @@ fn a_misbehaving_engine_fails_its_clause_without_aborting_the_check() {
         ),
     ] {
         let fault_option = format!("--backend-opt=fault={fault}");
-        let (code, said) = check(rogue(), &[&fault_option, "--time-limit", "2"]);
+        let mut options = vec![fault_option.as_str()];
+        if fault.starts_with("block in") {
+            options.extend(["--time-limit", "2"]);
+        }
+        let (code, said) = check(rogue(), &options);
         assert_eq!(code, Some(exit::CONFIG), "{fault}: {said}");
         let failed = said
             .split("FAILED   ")

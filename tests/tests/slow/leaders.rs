@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use kvd::resp::Reply;
-use kvd_tests::{Node, leader, shared, until};
+use kvd_tests::{Node, alone, leader, shared, until};
 
 use super::delays::{delay, release};
 use super::disks::{await_status, members, succeed};
@@ -41,7 +41,8 @@ fn a_quick_disk_leads_before_a_priority_does() {
 
 #[test]
 fn equally_slow_disks_keep_their_leader() {
-    let _shared = shared();
+    // The delay is close to what the default timeouts allow, and other tests' syncs would add to it.
+    let _alone = alone();
     let temp = tempfile::tempdir().unwrap();
     let (nodes, _) = members(temp.path(), &[]);
     let first = leader(&nodes);
@@ -60,7 +61,9 @@ fn equally_slow_disks_keep_their_leader() {
 fn a_pause_of_the_process_and_a_slow_script_are_no_hang() {
     let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
-    let (nodes, _) = members(temp.path(), &["--script-time-limit", "4s"]);
+    // A sync then hangs after six seconds.
+    let flags = ["--election-timeout=1s", "--script-time-limit=8s"];
+    let (nodes, _) = members(temp.path(), &flags);
     let first = leader(&nodes);
     let (paused, term) = (
         &nodes[(first + 1) % 3],

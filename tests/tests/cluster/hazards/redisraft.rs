@@ -7,7 +7,7 @@ use std::time::Duration;
 use kvd::resp::Reply;
 use kvd_tests::proxy::Trouble;
 use kvd_tests::{
-    Client, Node, QUICK_TIMEOUTS, StopAtEnd, assert_equal_replicas, cluster, copy_folder,
+    Client, Node, QUICK_TIMEOUTS, StopAtEnd, alone, assert_equal_replicas, cluster, copy_folder,
     repository, rounds, shared, until,
 };
 
@@ -278,7 +278,8 @@ fn a_snapshot_installs_during_reads_and_flushall() {
 /// In RedisRaft, forwarded commands shared Raft's connection and caused elections.
 #[test]
 fn forwarding_large_values_causes_no_election() {
-    let _shared = shared();
+    // It is about the default timeouts, which other tests' load could exceed.
+    let _alone = alone();
     let temp = tempfile::tempdir().unwrap();
     let wired = Wired::start(temp.path(), 3, 3, &[QUICK_TIMEOUTS]);
     wired.lead(0);
