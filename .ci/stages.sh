@@ -23,7 +23,7 @@ keep_output() {
 
 # Repeats how a stage's first tests have failed, since that is far from the end of a long log.
 show_panics() {
-    grep -a -m 10 -A 4 "^thread '.* panicked at " "$reports/$1.output" | cut -c 1-200 |
+    grep -a -m 30 -A 4 "^thread '.* panicked at " "$reports/$1.output" | cut -c 1-200 |
         sed 's/^/    | /' || true
 }
 
@@ -35,7 +35,7 @@ run_stage() {
     (
         set -e
         "stage_$stage"
-    ) > >(keep_output "$stage")
+    ) > >(keep_output "$stage") 2>&1
     code=$?
     set -e
     [ $code -eq 0 ] || echo "the stage ended with exit code $code" >>"$reports/$stage.failed"
