@@ -229,7 +229,8 @@ fn other_reads_pass_costly_ones_that_hold_all_their_workers() {
     until("costly reads wait for a worker", || {
         item(&node, "queuestat_workers", "waiting") > 0.0
     });
-    node.client().asks("SUNION a b; SDIFF set set", "[]; []");
+    // This read needs a worker too, but has never taken long.
+    node.client().asks("ZINTERCARD 2 set set", "2000");
     drop(hold);
     for client in &mut clients {
         assert_eq!(client.receive().unwrap(), Reply::Int(2000));
