@@ -73,7 +73,7 @@ impl Store {
     }
 
     /// Ends the open generation, unless more than `keys_max` keys are unflushed. Returns the last
-    /// sealed memtable and the number of keys. A flush up to that memtable takes no later batch.
+    /// sealed memtable and the number of keys. Later batches begin a new generation.
     #[doc(hidden)]
     pub fn seal_at_most(&self, keys_max: usize) -> Option<(u64, usize)> {
         let mut writer = self.shared.writer();

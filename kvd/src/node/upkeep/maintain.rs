@@ -153,11 +153,9 @@ impl Maintenance {
             let takes_turns = durable_engine && self.turns.takes_turns(Chore::Checkpoint);
             // A small checkpoint during a pause disturbs nobody, and needs no turn.
             let is_in_turn = takes_turns && !is_trickle;
-            let interval = match paused && !is_in_turn {
-                true => SYNC_INTERVAL_IDLE,
-                false => SYNC_INTERVAL_BUSY,
-            };
-            let sync_due = durable_engine && (synced.1.elapsed() >= interval || disk.needs_sync());
+            let is_in_pause = paused && !is_in_turn && synced.1.elapsed() >= SYNC_INTERVAL_IDLE;
+            let must_sync = synced.1.elapsed() >= SYNC_INTERVAL_BUSY || disk.needs_sync();
+            let sync_due = durable_engine && (is_in_pause || must_sync);
             let purge_near =
                 (is_in_turn || log_waits) && log_bytes as f64 > bytes_max as f64 * EARLY_SHARE;
             let sync_near = synced.1.elapsed() >= SYNC_INTERVAL_BUSY.mul_f64(EARLY_SHARE)
@@ -179,7 +177,13 @@ impl Maintenance {
             if applied > durable && (sync_due || purge_due || turn.is_some()) {
                 queued = None;
                 self.core.disk.sync_begins();
-                let kept = self.core.machine.make_durable().await;
+                let machine = &self.core.machine;
+                let kept = if must_sync || purge_due || turn.is_some() || !takes_turns {
+                    machine.make_durable().await
+                } else {
+                    // A large entry that is applied meanwhile has to wait for a turn.
+                    machine.make_durable_at_most(TRICKLE_KEYS_MAX).await
+                };
                 drop(turn);
                 self.sync_ended().await;
                 if let Err(error) = kept {

@@ -275,6 +275,13 @@ impl StateMachine {
         Ok(position)
     }
 
+    /// The same on a durable engine, but a backlog of more than `keys_max` keys stays unflushed.
+    pub(crate) async fn make_durable_at_most(&self, keys_max: usize) -> io::Result<Position> {
+        let position = self.inner.flusher.sync_at_most(keys_max).await?;
+        self.offer_durable_as_snapshot();
+        Ok(position)
+    }
+
     /// Lets Raft's next snapshot be the durable state as it is, without another checkpoint.
     pub(crate) fn offer_durable_as_snapshot(&self) {
         if self.durable().is_some() {

@@ -54,6 +54,10 @@ enum FlushJob {
     Sync {
         done: oneshot::Sender<io::Result<Position>>,
     },
+    SyncSmall {
+        keys_max: usize,
+        done: oneshot::Sender<io::Result<Position>>,
+    },
     Install {
         spool: Spool,
         own: Option<LogId>,
@@ -81,6 +85,15 @@ pub(crate) struct Flusher {
 
 /// Notified when the backlog shrinks; true once the flusher has stopped.
 type Room = watch::Sender<bool>;
+
+/// The unflushed changes when a flush begins.
+#[derive(Clone, Copy)]
+struct Backlog {
+    last_memtable: u64,
+    keys: usize,
+    /// The total replay work up to its end.
+    work: Duration,
+}
 
 /// The worker's state.
 struct FlushWorker {
@@ -308,6 +321,18 @@ impl Flusher {
         asked.await.ok_or_else(ended)?
     }
 
+    /// The same, unless more than `keys_max` keys are unflushed when the job begins. Then only the
+    /// flushed state becomes durable.
+    pub(in crate::raft::apply) async fn sync_at_most(
+        &self,
+        keys_max: usize,
+    ) -> io::Result<Position> {
+        let asked = self
+            .worker
+            .ask(|done| FlushJob::SyncSmall { keys_max, done });
+        asked.await.ok_or_else(ended)?
+    }
+
     /// Installs a snapshot unless the state, which ends at `own`, is as new; returns whether it
     /// did. Nothing may be applied meanwhile.
     pub(in crate::raft::apply) async fn install(
@@ -349,12 +374,17 @@ impl FlushWorker {
     /// Runs one job. Returns `false` to stop the worker.
     fn run(&mut self, job: FlushJob) -> bool {
         match job {
-            FlushJob::WriteDue if self.checkpoints.is_due() => self.checkpoint(None),
+            FlushJob::WriteDue if self.checkpoints.is_due() => {
+                self.checkpoint(self.backlog(), None)
+            }
             FlushJob::WriteDue => self.write_queued(),
-            FlushJob::Flush { keys_max, done } => match self.store_at_most(keys_max) {
-                Ok(()) => self.sweep(1, done),
-                Err(error) => self.engine_failed(&error),
-            },
+            FlushJob::Flush { keys_max, done } => {
+                let backlog = self.small_backlog(keys_max);
+                match backlog.map_or(Ok(()), |backlog| self.flush(backlog)) {
+                    Ok(()) => self.sweep(1, done),
+                    Err(error) => self.engine_failed(&error),
+                }
+            }
             FlushJob::Sweep { done } => self.sweep(SWEEP_STEPS, done),
             FlushJob::Merge { all, done } => match self.store.merge_deltas(all) {
                 Ok(merged) => {
@@ -364,7 +394,11 @@ impl FlushWorker {
                 Err(error) => self.engine_failed(&error),
             },
             FlushJob::Compact { done } => self.compact(done),
-            FlushJob::Sync { done } => self.checkpoint(Some(done)),
+            FlushJob::Sync { done } => self.checkpoint(self.backlog(), Some(done)),
+            FlushJob::SyncSmall { keys_max, done } => match self.small_backlog(keys_max) {
+                Some(backlog) => self.checkpoint(backlog, Some(done)),
+                None => self.sync(Some(done)),
+            },
             FlushJob::Install { spool, own, done } => {
                 crash_point!("install_before");
                 match snapshot::install_beyond(own, &spool.path, &self.store) {
@@ -389,7 +423,7 @@ impl FlushWorker {
                 }
             }
             FlushJob::Close { done } => {
-                let stored = self.store_all();
+                let stored = self.flush(self.backlog());
                 crash_point!("engine_close_before");
                 let closed = stored.and_then(|()| self.store.engine().close());
                 crash_point!("engine_close_after");
@@ -400,13 +434,17 @@ impl FlushWorker {
         }
     }
 
-    /// Flushes everything, and syncs a durable engine. `done` gets the result of the sync.
-    fn checkpoint(&self, done: Option<oneshot::Sender<io::Result<Position>>>) -> bool {
-        let keys = self.store.waiting().changes;
+    /// Flushes the backlog, and syncs a durable engine. `done` gets the result of the sync.
+    fn checkpoint(
+        &self,
+        backlog: Backlog,
+        done: Option<oneshot::Sender<io::Result<Position>>>,
+    ) -> bool {
+        let keys = backlog.keys;
         self.checkpointing.store(true, Ordering::Release);
         tracing::debug!(keys, "checkpoint started");
         let is_durable = self.store.engine().caps().contains(Caps::DURABLE);
-        let alive = match self.store_all() {
+        let alive = match self.flush(backlog) {
             Ok(()) if is_durable || done.is_some() => self.sync(done),
             Ok(()) => true,
             Err(error) => {
@@ -475,23 +513,30 @@ impl FlushWorker {
         true
     }
 
-    fn store_all(&self) -> storage::Result<()> {
-        let (work, wanted) = (self.checkpoints.applied(), self.store.newest());
-        self.store_through(wanted, work, self.store.waiting().changes)
-    }
-
-    fn store_at_most(&self, keys_max: usize) -> storage::Result<()> {
+    fn backlog(&self) -> Backlog {
+        // The work is read first, so that the flush covers all of it.
         let work = self.checkpoints.applied();
-        match self.store.seal_at_most(keys_max) {
-            Some((wanted, keys)) => self.store_through(wanted, work, keys),
-            None => Ok(()),
+        Backlog {
+            last_memtable: self.store.newest(),
+            keys: self.store.waiting().changes,
+            work,
         }
     }
 
-    /// Flushes up to the memtable `wanted`, which covers this replay `work` and so many `keys`.
-    fn store_through(&self, wanted: u64, work: Duration, keys: usize) -> storage::Result<()> {
-        while self.store_some(wanted)? > 0 {}
-        self.checkpoints.set_flushed(work, keys);
+    /// `None` if it has more than `keys_max` keys.
+    fn small_backlog(&self, keys_max: usize) -> Option<Backlog> {
+        let work = self.checkpoints.applied();
+        let (last_memtable, keys) = self.store.seal_at_most(keys_max)?;
+        Some(Backlog {
+            last_memtable,
+            keys,
+            work,
+        })
+    }
+
+    fn flush(&self, backlog: Backlog) -> storage::Result<()> {
+        while self.store_some(backlog.last_memtable)? > 0 {}
+        self.checkpoints.set_flushed(backlog.work, backlog.keys);
         Ok(())
     }
 

@@ -148,26 +148,30 @@ async fn a_stalled_engine_delays_no_reply() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_small_flush_leaves_a_backlog_that_has_grown_since_its_request() {
+async fn a_small_flush_or_checkpoint_leaves_a_backlog_that_has_grown_since_its_request() {
     let barrier = Arc::new(Barrier::default());
     let (_temp, mut machine) = machine(engine_behind(&barrier), Arc::new(Unseen));
     let flusher = machine.flusher().clone();
     apply(&mut machine, set(1, "first", "1")).await;
-    // The first flush blocks in the engine, and the second is queued behind it.
+    // The first flush blocks in the engine, and the other jobs are queued behind it.
     let mut first = Box::pin(flusher.store_at_most(10));
     assert!((&mut first).now_or_never().is_none());
     tokio::task::block_in_place(|| barrier.wait_for_one());
     let mut second = Box::pin(flusher.store_at_most(10));
     assert!((&mut second).now_or_never().is_none());
+    let mut checkpoint = Box::pin(flusher.sync_at_most(10));
+    assert!((&mut checkpoint).now_or_never().is_none());
     for index in 2..=21 {
         apply(&mut machine, set(index, &format!("key:{index}"), "1")).await;
     }
     barrier.open();
     first.await;
     second.await;
+    assert_eq!(checkpoint.await.unwrap().index(), 1);
     let left = machine.store().waiting().changes;
     assert!(left >= 20, "{left}");
-    flusher.store_at_most(left).await;
+    let durable = machine.make_durable_at_most(left).await.unwrap();
+    assert_eq!(durable.index(), 21);
     assert_eq!(machine.store().waiting().changes, 0);
     machine.close().await.unwrap();
 }
