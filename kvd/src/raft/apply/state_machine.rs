@@ -275,7 +275,7 @@ impl StateMachine {
         Ok(position)
     }
 
-    /// The same on a durable engine, but a backlog of more than `keys_max` keys stays unflushed.
+    /// Checkpoints a durable engine. A backlog of more than `keys_max` keys stays unflushed.
     pub(crate) async fn make_durable_at_most(&self, keys_max: usize) -> io::Result<Position> {
         let position = self.inner.flusher.sync_at_most(keys_max).await?;
         self.offer_durable_as_snapshot();

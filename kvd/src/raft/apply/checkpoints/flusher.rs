@@ -321,8 +321,8 @@ impl Flusher {
         asked.await.ok_or_else(ended)?
     }
 
-    /// The same, unless more than `keys_max` keys are unflushed when the job begins. Then only the
-    /// flushed state becomes durable.
+    /// Makes the applied state durable. If more than `keys_max` keys are unflushed when the job
+    /// begins, only the flushed state becomes durable.
     pub(in crate::raft::apply) async fn sync_at_most(
         &self,
         keys_max: usize,
