@@ -40,13 +40,27 @@ const CLIENT: NodeId = 7;
 const SERVER: NodeId = 9;
 const PATIENCE: Duration = Duration::from_secs(20);
 
+/// Long enough for the stalls of a busy machine. A test that has to reach it pauses the clock, unless
+/// it waits for another thread.
+const SILENCE: Duration = Duration::from_secs(5);
+
 type Answer = Result<AppendResult<TypeConfig>, RPCError<TypeConfig>>;
 
 /// In-process connections that fail like sockets: each end notices when the other closes.
-#[derive(Default)]
 struct MemoryNet {
     listeners: Mutex<HashMap<String, mpsc::UnboundedSender<Stream>>>,
     next: AtomicUsize,
+    buffer_bytes: usize,
+}
+
+impl Default for MemoryNet {
+    fn default() -> Self {
+        MemoryNet {
+            listeners: Mutex::default(),
+            next: AtomicUsize::new(0),
+            buffer_bytes: 16 * 1024,
+        }
+    }
 }
 
 struct MemoryListener(String, mpsc::UnboundedReceiver<Stream>);
@@ -74,7 +88,7 @@ impl Net for MemoryNet {
     }
 
     fn connect<'a>(&'a self, addr: &'a str) -> BoxFuture<'a, io::Result<Stream>> {
-        let (ours, theirs) = tokio::io::duplex(16 * 1024);
+        let (ours, theirs) = tokio::io::duplex(self.buffer_bytes);
         let listeners = self.listeners.lock().unwrap();
         let sent = listeners
             .get(addr)
@@ -112,7 +126,9 @@ fn limits() -> Limits {
     Limits {
         frame_bytes_max: 8 * 1024 * 1024,
         keepalive: Duration::from_millis(50),
-        silence: Duration::from_millis(400),
+        connect: SILENCE,
+        handshake: SILENCE,
+        silence: SILENCE,
         ..Limits::default()
     }
 }
@@ -139,6 +155,8 @@ struct FakeRaft {
     conflict_from: AtomicUsize,
     /// Appends are not answered.
     mute: AtomicBool,
+    /// An append of a stream has arrived, and will not be answered.
+    muted: Notify,
     installed: Mutex<Vec<(SnapshotMeta, Vec<u8>)>>,
 }
 
@@ -153,6 +171,7 @@ impl RaftPort for FakePort {
                 let fake = fake.clone();
                 async move {
                     if fake.mute.load(Ordering::Relaxed) {
+                        fake.muted.notify_one();
                         std::future::pending::<()>().await;
                     }
                     let conflict_from = fake.conflict_from.load(Ordering::Relaxed) as u64;
@@ -578,6 +597,18 @@ async fn conflict_ends_the_stream_and_the_next_one_works() {
     }
 }
 
+#[tokio::test(start_paused = true)]
+async fn keepalives_let_an_unresponsive_raft_outlast_the_silence_timeout() {
+    let world = World::new(Arc::new(MemoryNet::default())).await;
+    let mut peer = world.peer().await;
+    world.fake.mute.store(true, Ordering::Relaxed);
+    let requests = stream::iter((0..10).map(|i| append(i, 1, 8))).chain(stream::pending());
+    let mut answers = peer.stream_append(requests, option()).await.unwrap();
+    assert!(timeout(2 * SILENCE, answers.next()).await.is_err());
+    drop(answers);
+    world.stop().await;
+}
+
 #[tokio::test]
 async fn connection_lost_in_mid_pipeline_ends_the_stream_with_an_error() {
     for net in nets() {
@@ -586,8 +617,11 @@ async fn connection_lost_in_mid_pipeline_ends_the_stream_with_an_error() {
         world.fake.mute.store(true, Ordering::Relaxed);
         let requests = stream::iter((0..10).map(|i| append(i, 1, 8))).chain(stream::pending());
         let mut answers = peer.stream_append(requests, option()).await.unwrap();
-        // Keepalives let an unresponsive Raft outlast the silence timeout.
-        assert!(timeout(limits().silence * 2, answers.next()).await.is_err());
+        let mute = world.fake.muted.notified();
+        tokio::select! {
+            answer = answers.next() => panic!("a mute Raft has answered: {answer:?}"),
+            reached = timeout(PATIENCE, mute) => reached.unwrap(),
+        }
         world.service.disconnect();
         let answer = timeout(PATIENCE, answers.next()).await.unwrap();
         assert!(
@@ -643,7 +677,7 @@ async fn idle_connection_is_closed_and_reopened() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn silent_connection_is_replaced_despite_short_call_timeouts() {
     // A listener that completes the handshake and then stays silent, as in a partition.
     let net: Arc<dyn Net> = Arc::new(MemoryNet::default());
@@ -701,7 +735,7 @@ async fn requests_share_a_connection_and_do_not_wait_for_each_other() {
     }
 }
 
-/// Proxies connections to `to` at 64 KiB per 40 ms in each direction.
+/// Proxies connections to `to` at 64 KiB per 250 ms in each direction.
 async fn slow_wire(net: Arc<dyn Net>, to: String) -> String {
     async fn pass(
         mut from: impl tokio::io::AsyncRead + Unpin,
@@ -710,7 +744,7 @@ async fn slow_wire(net: Arc<dyn Net>, to: String) -> String {
         let mut buffer = vec![0; 64 << 10];
         loop {
             let mut count = 0;
-            let end = tokio::time::Instant::now() + Duration::from_millis(40);
+            let end = tokio::time::Instant::now() + Duration::from_millis(250);
             while count < buffer.len()
                 && let Ok(read) =
                     tokio::time::timeout_at(end, from.read(&mut buffer[count..])).await
@@ -739,10 +773,15 @@ async fn slow_wire(net: Arc<dyn Net>, to: String) -> String {
     addr
 }
 
-/// Each of these frames takes longer to arrive than the silence timeout.
-#[tokio::test]
+/// Each of these frames takes longer to arrive than the silence timeout. With the small buffer the
+/// sender is still writing then, and with the large one it waits for the answer.
+#[tokio::test(start_paused = true)]
 async fn long_frames_arrive_over_a_slow_network() {
-    for net in nets() {
+    for buffer_bytes in [16 << 10, 4 << 20] {
+        let net: Arc<dyn Net> = Arc::new(MemoryNet {
+            buffer_bytes,
+            ..MemoryNet::default()
+        });
         let world = World::new(net.clone()).await;
         let addr = slow_wire(net, world.addr.clone()).await;
         let client = RequestClient::new(world.client());
@@ -768,17 +807,25 @@ async fn call_errors_distinguish_lost_from_not_sent() {
         };
         let (lost, ()) = tokio::join!(call, die);
         assert!(matches!(lost, Err(CallError::Lost(_))), "{lost:?}");
-        let hang = Bytes::from_static(b"hang");
-        let late = client
-            .call(SERVER, &world.addr, hang, Duration::from_millis(300))
-            .await;
-        assert!(matches!(late, Err(CallError::Lost(_))), "{late:?}");
         let addr = world.addr.clone();
         world.stop().await;
         client.disconnect();
         let gone = client.call(SERVER, &addr, Bytes::new(), PATIENCE).await;
         assert!(matches!(gone, Err(CallError::NotSent(_))), "{gone:?}");
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_sent_call_that_times_out_is_lost() {
+    let world = World::new(Arc::new(MemoryNet::default())).await;
+    let client = RequestClient::new(world.client());
+    let hang = Bytes::from_static(b"hang");
+    let late = client
+        .call(SERVER, &world.addr, hang, Duration::from_millis(300))
+        .await;
+    assert!(matches!(late, Err(CallError::Lost(_))), "{late:?}");
+    assert_eq!(world.echo.calls.load(Ordering::SeqCst), 1);
+    world.stop().await;
 }
 
 fn refusal(answer: Result<Bytes, CallError>) -> RefusalCode {
@@ -1173,11 +1220,12 @@ async fn large_snapshot_arrives_intact_with_its_file_metadata() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn snapshot_that_takes_long_to_verify_arrives() {
-    for net in nets() {
-        let world = World::slow(net, 3 * limits().silence).await;
+    let sends = nets().map(async |net| {
+        let world = World::slow(net, SILENCE + Duration::from_secs(1)).await;
         world.send_snapshot(9, vec![7; 1000]).await;
         world.stop().await;
-    }
+    });
+    futures_util::future::join_all(sends).await;
 }
 
 #[tokio::test]

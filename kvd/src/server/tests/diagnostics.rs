@@ -157,7 +157,8 @@ async fn the_slow_log_has_no_passwords() {
     }
 }
 
-#[tokio::test]
+// The clock is paused, so only the command that sleeps is slow.
+#[tokio::test(start_paused = true)]
 async fn slow_commands_and_spikes_are_remembered() {
     let world = World::new();
     let mut client = world.client();
@@ -181,7 +182,7 @@ async fn slow_commands_and_spikes_are_remembered() {
     let at_s: u64 = client.line().await[1..].parse().unwrap();
     assert!(at_s > 1_700_000_000);
     let took_us: u64 = client.line().await[1..].parse().unwrap();
-    assert!((30_000..5_000_000).contains(&took_us), "{took_us}");
+    assert!((30_000..=31_000).contains(&took_us), "{took_us}");
     client
         .hears("*3\r\n$5\r\nDEBUG\r\n$5\r\nSLEEP\r\n$4\r\n0.03\r\n$15\r\n127.0.0.1:50000\r\n$2\r\nme\r\n")
         .await;
