@@ -3,7 +3,7 @@
 use std::io::{self, Read as _, Write as _};
 use std::net::TcpStream;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use kvd::resp::{Protocol, Reply, ReplyDecoder};
 use rustls::{ClientConfig, ClientConnection};
@@ -19,8 +19,8 @@ pub struct Client {
     stream: TcpStream,
     session: Option<Box<ClientConnection>>,
     decoder: ReplyDecoder,
-    /// Whether the socket's own timeout ends a read.
-    has_fixed_timeout: bool,
+    /// The socket's own timeout, if that ends a read.
+    fixed_timeout: Option<Duration>,
 }
 
 impl Client {
@@ -41,7 +41,7 @@ impl Client {
             stream,
             session: None,
             decoder: ReplyDecoder::default(),
-            has_fixed_timeout: false,
+            fixed_timeout: None,
         })
     }
 
@@ -61,7 +61,7 @@ impl Client {
     pub fn set_patience(&mut self, patience: Duration) {
         let set = self.stream.set_read_timeout(Some(patience));
         set.expect("a timeout can be set");
-        self.has_fixed_timeout = true;
+        self.fixed_timeout = Some(patience);
     }
 
     /// Sends a command and waits for its reply.
@@ -122,6 +122,7 @@ impl Client {
     /// The connection was closed or timed out, or the reply is not valid RESP.
     pub fn receive(&mut self) -> io::Result<Reply> {
         let (mut chunk, mut patience) = ([0; 64 * 1024], Patience::new(PATIENCE));
+        let mut heard = Instant::now();
         loop {
             if let Some(reply) = self.decoder.next().map_err(io::Error::other)? {
                 return Ok(reply);
@@ -132,10 +133,23 @@ impl Client {
             };
             match read {
                 Ok(0) => return Err(io::ErrorKind::UnexpectedEof.into()),
-                Ok(n) => self.decoder.feed(&chunk[..n]),
+                Ok(n) => {
+                    self.decoder.feed(&chunk[..n]);
+                    heard = Instant::now();
+                }
+                // A read with a timeout is interrupted when this process is stopped and continued.
+                Err(error) if error.kind() == io::ErrorKind::Interrupted => {
+                    let is_over = match self.fixed_timeout {
+                        Some(timeout) => heard.elapsed() >= timeout,
+                        None => patience.is_over(),
+                    };
+                    if is_over {
+                        return Err(io::ErrorKind::WouldBlock.into());
+                    }
+                }
                 Err(error) => {
                     let is_slice =
-                        error.kind() == io::ErrorKind::WouldBlock && !self.has_fixed_timeout;
+                        error.kind() == io::ErrorKind::WouldBlock && self.fixed_timeout.is_none();
                     if !is_slice || patience.is_over() {
                         return Err(error);
                     }

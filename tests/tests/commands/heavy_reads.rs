@@ -84,7 +84,8 @@ fn unread_replies_of_transactions_and_writes_fit_the_container() {
         }
         clients.iter_mut().for_each(|client| client.say("EXEC"));
         for client in &clients {
-            client.split_writer().peek(&mut [0]).unwrap();
+            let socket = client.split_writer();
+            until("the reply begins", || socket.peek(&mut [0]).is_ok());
         }
         for client in &mut clients {
             assert_eq!(client.receive().unwrap().bytes() / MB, 16);
