@@ -1,8 +1,9 @@
 //! A blocking RESP client.
 
 use std::io::{self, Read as _, Write as _};
-use std::net::TcpStream;
+use std::net::{Shutdown, TcpStream};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use kvd::resp::{Protocol, Reply, ReplyDecoder};
@@ -21,6 +22,19 @@ pub struct Client {
     decoder: ReplyDecoder,
     /// The socket's own timeout, if that ends a read.
     fixed_timeout: Option<Duration>,
+    /// The test has a second handle, and decides itself how the connection ends.
+    is_split: AtomicBool,
+}
+
+/// A process that another test is spawning holds a copy of every socket, and would delay the close.
+impl Drop for Client {
+    fn drop(&mut self) {
+        // A close with unread replies is a reset, which must not follow an orderly end.
+        let has_read_all = rustix::io::ioctl_fionread(&self.stream) == Ok(0);
+        if has_read_all && !self.is_split.load(Ordering::Relaxed) {
+            drop(self.stream.shutdown(Shutdown::Write));
+        }
+    }
 }
 
 impl Client {
@@ -42,6 +56,7 @@ impl Client {
             session: None,
             decoder: ReplyDecoder::default(),
             fixed_timeout: None,
+            is_split: AtomicBool::new(false),
         })
     }
 
@@ -112,6 +127,7 @@ impl Client {
 
     /// A second handle on the connection, for sending while replies are read.
     pub fn split_writer(&self) -> TcpStream {
+        self.is_split.store(true, Ordering::Relaxed);
         self.stream.try_clone().expect("a socket can be shared")
     }
 
@@ -173,3 +189,21 @@ pub fn request<A: AsRef<[u8]>>(args: &[A]) -> Vec<u8> {
 
 /// The protocol that connections of the harness speak.
 pub const PROTOCOL: Protocol = Protocol::Resp2;
+
+#[cfg(test)]
+mod tests {
+    use std::net::TcpListener;
+
+    use super::*;
+
+    #[test]
+    fn a_dropped_client_closes_although_its_socket_has_a_copy() {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let client = Client::connect(&listener.local_addr().unwrap().to_string()).unwrap();
+        let (mut accepted, _) = listener.accept().unwrap();
+        accepted.set_read_timeout(Some(PATIENCE)).unwrap();
+        let _copy = client.stream.try_clone().unwrap();
+        drop(client);
+        assert_eq!(accepted.read_to_end(&mut Vec::new()).unwrap(), 0);
+    }
+}

@@ -1,6 +1,5 @@
 //! A worker that has left, or whose time is over, takes no job.
 
-use std::net::Shutdown;
 use std::time::Duration;
 
 use kvd::resp::Reply;
@@ -232,8 +231,6 @@ fn a_worker_that_gives_up_on_a_frozen_node_takes_no_job() {
         pause("all threads stop", Duration::from_millis(100));
         worker.say("BRPOP q 0");
         pause("the worker waits", Duration::from_millis(300));
-        // A process that another test is spawning may hold a copy of the socket, and delay a close.
-        worker.split_writer().shutdown(Shutdown::Both).unwrap();
         drop(worker);
         nodes[0].resume();
         until("the connection has ended", || {
