@@ -183,7 +183,7 @@ fn a_member_returning_from_a_partition_does_not_depose_the_leader() {
 fn leadership_transfers_only_to_a_caught_up_voter() {
     let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
-    let wired = Wired::start(temp.path(), 4, 3, &[QUICK_TIMEOUTS]);
+    let wired = Wired::start(temp.path(), 4, 3, &[]);
     let mut client = wired.nodes[0].client();
     let call = ["JOIN", "node3", wired.addr(3), "NONVOTER"];
     assert_eq!(client.call(&call), Reply::Ok);
