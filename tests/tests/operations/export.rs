@@ -3,10 +3,14 @@
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::net::TcpListener;
 use std::path::Path;
+use std::process::{Command, Stdio};
 use std::{fs, thread};
 
 use kvd::exit;
-use kvd_tests::{Node, cluster, done, refused, shared, text, until};
+use kvd_tests::{
+    Node, built, cluster, done, files_below, refused, shared, stop_process, text, until,
+};
+use rustix::process::{Pid, Signal, kill_process};
 
 use crate::commands::data_types::write_every_type;
 use crate::dialogue::Dialogue as _;
@@ -139,4 +143,48 @@ fn a_failed_download_keeps_the_previous_file() {
         assert_eq!(fs::read(&file).unwrap(), b"previous");
         assert_eq!(fs::read_dir(temp.path()).unwrap().count(), 1);
     }
+}
+
+#[test]
+fn an_export_goes_on_after_it_was_stopped_and_continued() {
+    let _shared = shared();
+    let temp = tempfile::tempdir().unwrap();
+    let nodes = cluster(temp.path(), &["memory"]);
+    nodes[0].client().asks("SET a 1", "OK");
+    let (_, whole) = export(&nodes[0], &temp.path().join("whole.rdb"));
+    let (head, tail) = whole.split_at(9);
+
+    let folder = tempfile::tempdir().unwrap();
+    let file = folder.path().join("dump.rdb");
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let addr = listener.local_addr().unwrap().to_string();
+    let tool = Command::new(built().join("kvd"))
+        .args(["export", text(&file), "--addr", &addr])
+        .stdout(Stdio::null())
+        .stderr(Stdio::piped())
+        .spawn()
+        .unwrap();
+    let mut stream = &listener.accept().unwrap().0;
+    drop(listener);
+    let mut lines = BufReader::new(stream).lines().map(Result::unwrap);
+    let length = format!("${}\r\n", whole.len());
+    for (last_word, reply) in [("summary", "+OK\r\n"), ("SYNC", &length)] {
+        assert!(lines.any(|line| line == last_word));
+        stream.write_all(reply.as_bytes()).unwrap();
+    }
+    stream.write_all(head).unwrap();
+    until("the tool waits for the rest", || {
+        let has_head = files_below(folder.path())
+            .iter()
+            .any(|partial| fs::read(partial).unwrap() == head);
+        let status = fs::read_to_string(format!("/proc/{}/status", tool.id())).unwrap();
+        has_head && status.contains("(sleeping)")
+    });
+    stop_process(&tool);
+    kill_process(Pid::from_child(&tool), Signal::CONT).unwrap();
+    stream.write_all(tail).unwrap();
+    let output = tool.wait_with_output().unwrap();
+    let said = String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.success(), "{said}");
+    assert_eq!(fs::read(&file).unwrap(), whole);
 }

@@ -95,15 +95,12 @@ impl Client {
                 return Ok(reply);
             }
             self.flush()?;
-            match self.stream.read(&mut self.input) {
-                Ok(0) => {
-                    let text = "the server closed the connection";
-                    return Err(io::Error::new(io::ErrorKind::UnexpectedEof, text));
-                }
-                Ok(count) => self.decoder.feed(&self.input[..count]),
-                Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
-                Err(error) => return Err(error),
+            let count = self.stream.read(&mut self.input)?;
+            if count == 0 {
+                let text = "the server closed the connection";
+                return Err(io::Error::new(io::ErrorKind::UnexpectedEof, text));
             }
+            self.decoder.feed(&self.input[..count]);
         }
     }
 

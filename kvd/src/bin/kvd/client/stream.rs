@@ -56,15 +56,23 @@ impl Stream {
         self.unread = bytes;
     }
 
-    fn with<T>(&mut self, call: impl FnOnce(&mut dyn Duplex) -> io::Result<T>) -> io::Result<T> {
-        match self.session.as_deref_mut() {
-            Some(session) => call(&mut rustls::Stream::new(session, &mut self.socket)),
-            None => call(&mut self.socket),
+    fn with<T>(&mut self, mut call: impl FnMut(&mut dyn Duplex) -> io::Result<T>) -> io::Result<T> {
+        loop {
+            let result = match self.session.as_deref_mut() {
+                Some(session) => call(&mut rustls::Stream::new(session, &mut self.socket)),
+                None => call(&mut self.socket),
+            };
+            let error = match result {
+                Ok(value) => return Ok(value),
+                Err(error) => error,
+            };
+            match error.kind() {
+                // A call with a timeout is interrupted when the process is stopped and continued.
+                ErrorKind::Interrupted => {}
+                ErrorKind::WouldBlock => return Err(ErrorKind::TimedOut.into()),
+                _ => return Err(tls::explain(error)),
+            }
         }
-        .map_err(|error| match error.kind() {
-            ErrorKind::WouldBlock => ErrorKind::TimedOut.into(),
-            _ => tls::explain(error),
-        })
     }
 }
 

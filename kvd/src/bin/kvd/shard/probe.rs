@@ -1,7 +1,9 @@
 //! Tells the kinds of a node's ports apart, without a login.
 
-use std::io::{self, Read as _, Write as _};
+use std::io::{self, Write as _};
 use std::net::{Shutdown, TcpStream, ToSocketAddrs as _};
+
+use rustix::io::{read, retry_on_intr};
 
 use crate::client::PING_TIME;
 
@@ -24,7 +26,7 @@ fn answer_of(addr: &str) -> Option<String> {
         socket.write_all(b"?\n")?;
         socket.shutdown(Shutdown::Write)?;
         let mut answer = [0; 256];
-        let bytes = socket.read(&mut answer)?;
+        let bytes = retry_on_intr(|| read(&socket, &mut answer))?;
         io::Result::Ok((bytes > 0).then(|| String::from_utf8_lossy(&answer[..bytes]).into_owned()))
     };
     let mut addrs = addr.to_socket_addrs().into_iter().flatten();

@@ -205,8 +205,7 @@ impl Link {
                     .push_data(piece, self.clock.now_ms())
                     .map(|()| piece.len())?,
                 Err(error)
-                    if matches!(error.kind(), ErrorKind::TimedOut | ErrorKind::Interrupted)
-                        && stopwatch() < heard + REPLY_TIME =>
+                    if error.kind() == ErrorKind::TimedOut && stopwatch() < heard + REPLY_TIME =>
                 {
                     continue;
                 }
