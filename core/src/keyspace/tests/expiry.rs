@@ -120,6 +120,27 @@ fn moving_a_row_is_not_a_write_and_ends_the_lookahead() {
 }
 
 #[test]
+fn an_early_row_is_found_when_time_has_passed_the_end_of_the_lookahead() {
+    let mut node = Node::new();
+    node.set_all(1, 5000);
+    node.set_all(1, 90_000);
+    // No entry has been applied since, so the row is still at its first time.
+    let late = view(&node.engine, 60_000);
+    assert_eq!(late.next_expiry(60_000).unwrap(), Some(90_000));
+    assert_eq!(late.average_ttl_ms().unwrap(), 30_000);
+}
+
+#[test]
+fn overdue_keys_do_not_use_up_the_sample_of_the_average_ttl() {
+    let mut node = Node::new();
+    node.set_all(20_000, 5000);
+    node.apply(|txn| set_at(txn, b"extended", 6000));
+    node.apply(|txn| set_at(txn, b"extended", 90_000));
+    let late = view(&node.engine, 60_000);
+    assert_eq!(late.average_ttl_ms().unwrap(), 30_000);
+}
+
+#[test]
 fn a_wave_of_early_rows_is_moved_before_it_is_due() {
     const WAVE: u32 = 20_000;
     let mut node = Node::new();

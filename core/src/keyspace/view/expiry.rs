@@ -58,6 +58,9 @@ impl<'a> View<'a> {
         if deadlines.is_empty() && self.state.expiring > 0 {
             let mut bytes = 0;
             self.deadlines(self.now_ms, None, &mut |found| {
+                if found.gone_at_ms < self.now_ms {
+                    return Flow::Continue;
+                }
                 deadlines.push(found.gone_at_ms);
                 bytes += found.read_bytes;
                 // A sample that was cut short would be biased, so the limit is generous.
@@ -212,7 +215,8 @@ impl<'a> View<'a> {
     ) -> Result<(), Failure> {
         let lookahead = self.databases()?.lookahead;
         let mut from = RowPosition::first_at(from_ms);
-        if let Some(lookahead) = lookahead.filter(|lookahead| from_ms < lookahead.end_ms) {
+        // An early row's deadline can be at any later time, also after the lookahead's end.
+        if let Some(lookahead) = lookahead {
             from = from.min(lookahead.next);
         }
         let (mut resume_at, to) = (Some(from), end_ms.map(RowPosition::first_at));
