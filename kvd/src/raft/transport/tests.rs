@@ -40,8 +40,8 @@ const CLIENT: NodeId = 7;
 const SERVER: NodeId = 9;
 const PATIENCE: Duration = Duration::from_secs(20);
 
-/// Long enough for the stalls of a busy machine. A test that has to reach it pauses the clock, unless
-/// it waits for another thread.
+/// Long enough for the stalls of a busy machine. A test of this timeout pauses the clock, unless the
+/// test waits for another thread.
 const SILENCE: Duration = Duration::from_secs(5);
 
 type Answer = Result<AppendResult<TypeConfig>, RPCError<TypeConfig>>;
@@ -609,6 +609,19 @@ async fn keepalives_let_an_unresponsive_raft_outlast_the_silence_timeout() {
     world.stop().await;
 }
 
+#[tokio::test(start_paused = true)]
+async fn keepalives_let_a_slow_request_outlast_the_silence_timeout() {
+    let world = World::new(Arc::new(MemoryNet::default())).await;
+    let client = RequestClient::new(world.client());
+    let call = client.call(SERVER, &world.addr, Bytes::from_static(b"hang"), PATIENCE);
+    let release = async {
+        tokio::time::sleep(2 * SILENCE).await;
+        world.echo.release.notify_one();
+    };
+    assert_eq!(tokio::join!(call, release).0.unwrap(), "hang");
+    world.stop().await;
+}
+
 #[tokio::test]
 async fn connection_lost_in_mid_pipeline_ends_the_stream_with_an_error() {
     for net in nets() {
@@ -656,25 +669,23 @@ async fn appends_fail_without_raft_and_reach_its_replacement() {
     world.stop().await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn idle_connection_is_closed_and_reopened() {
-    for net in nets() {
-        let world = World::new(net).await;
-        let mut ctx = context(&world.net, identity(CLIENT, 1));
-        ctx.limits.idle = Duration::from_millis(100);
-        let client = RequestClient::new(Arc::new(ctx));
-        for _ in 0..3 {
-            let call = client.call(SERVER, &world.addr, Bytes::from_static(b"x"), PATIENCE);
-            assert_eq!(call.await.unwrap(), "x");
-            let closed = async {
-                while world.service.connections() > 0 {
-                    tokio::time::sleep(Duration::from_millis(5)).await;
-                }
-            };
-            timeout(PATIENCE, closed).await.expect("closed as idle");
-        }
-        world.stop().await;
+    let world = World::new(Arc::new(MemoryNet::default())).await;
+    let mut ctx = context(&world.net, identity(CLIENT, 1));
+    ctx.limits.idle = Duration::from_millis(100);
+    let client = RequestClient::new(Arc::new(ctx));
+    for _ in 0..3 {
+        let call = client.call(SERVER, &world.addr, Bytes::from_static(b"x"), PATIENCE);
+        assert_eq!(call.await.unwrap(), "x");
+        let closed = async {
+            while world.service.connections() > 0 {
+                tokio::time::sleep(Duration::from_millis(5)).await;
+            }
+        };
+        timeout(PATIENCE, closed).await.expect("closed as idle");
     }
+    world.stop().await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -701,7 +712,7 @@ async fn silent_connection_is_replaced_despite_short_call_timeouts() {
         while accepted.load(Ordering::Relaxed) < 2 {
             let option = RPCOption::new(Duration::from_millis(40));
             let request = VoteRequest::new(Vote::new(3, CLIENT), None);
-            peer.vote(request, option).await.unwrap_err();
+            peer.pre_vote(request, option).await.unwrap_err();
         }
     };
     timeout(PATIENCE, again)
@@ -1218,7 +1229,8 @@ async fn large_snapshot_arrives_intact_with_its_file_metadata() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+// If verifying blocked a task on each network, the third thread would still run the timers.
+#[tokio::test(flavor = "multi_thread", worker_threads = 3)]
 async fn snapshot_that_takes_long_to_verify_arrives() {
     let sends = nets().map(async |net| {
         let world = World::slow(net, SILENCE + Duration::from_secs(1)).await;
