@@ -72,7 +72,6 @@ struct Backlog {
     work: Duration,
 }
 
-/// The worker's state.
 pub(super) struct FlushWorker {
     pub(super) store: Arc<Store>,
     pub(super) shared: Arc<WorkerState>,

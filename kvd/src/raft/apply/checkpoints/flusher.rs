@@ -1,4 +1,4 @@
-//! The flusher: a worker that writes the table to the engine, and syncs and compacts it.
+//! The flusher, whose worker writes the table to the engine, and syncs and compacts it.
 //!
 //! It flushes late, since large batches are cheaper per change and skip overwritten values. The
 //! backlog is bounded: applying is throttled as it grows, and stops at the limit. An engine whose reads
