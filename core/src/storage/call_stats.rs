@@ -122,7 +122,10 @@ impl Costs {
     /// Makes a call and counts it.
     #[inline]
     pub fn count<T>(&self, call: Call, make: impl FnOnce() -> T) -> T {
-        self.track(call, |_| make())
+        match call {
+            Call::Write | Call::Sync => self.waits.beside_write(|| self.track(call, |_| make())),
+            _ => self.track(call, |_| make()),
+        }
     }
 
     /// The calls that are inside the engine. Each has a number that changes with its progress.

@@ -16,8 +16,15 @@ pub(super) const WAIT_NS_MIN: u64 = if cfg!(debug_assertions) {
     60_000
 };
 
+/// Beside a write, reads become slow only at this many times the usual limit. They also wait for the
+/// engine's locks then, and more reading threads would lengthen those waits.
+const BESIDE_WRITE_FACTOR: u64 = 4;
+
 /// The averages follow about this many reads.
 const WINDOW: u64 = 64;
+
+/// Waits come in bursts, so the mean wait follows this many reads.
+const MEAN_WINDOW: u64 = 2048;
 
 /// One read counts at most this much, so that a preempted thread decides nothing.
 const SAMPLE_NS_MAX: u64 = 16 * WAIT_NS_MIN;
@@ -34,8 +41,10 @@ pub struct ReadWaits {
     stopwatch: Stopwatch,
     average_ns: AtomicU64,
     is_slow: AtomicBool,
+    is_writing: AtomicBool,
     last_wait_at_ns: AtomicU64,
     wait_ns: AtomicU64,
+    mean_wait_ns: AtomicU64,
     total_ns: AtomicU64,
     /// A read that began earlier may have waited for a write.
     paused_until_ns: AtomicU64,
@@ -56,8 +65,10 @@ impl ReadWaits {
             stopwatch,
             average_ns: 0.into(),
             is_slow: false.into(),
+            is_writing: false.into(),
             last_wait_at_ns: 0.into(),
             wait_ns: 0.into(),
+            mean_wait_ns: 0.into(),
             total_ns: 0.into(),
             paused_until_ns: 0.into(),
         }
@@ -66,6 +77,14 @@ impl ReadWaits {
     pub(super) fn pause(&self) -> Pause<'_> {
         self.paused_until_ns.store(u64::MAX, Relaxed);
         Pause(self)
+    }
+
+    /// Runs a call that writes or syncs. The engine gets one at a time.
+    pub(super) fn beside_write<T>(&self, call: impl FnOnce() -> T) -> T {
+        self.is_writing.store(true, Relaxed);
+        let result = call();
+        self.is_writing.store(false, Relaxed);
+        result
     }
 
     pub(super) fn now_ns(&self) -> u64 {
@@ -79,16 +98,25 @@ impl ReadWaits {
         }
         let now_ns = self.now_ns();
         let took_ns = now_ns.saturating_sub(began_ns + bytes as u64);
-        let average_ns = follow(&self.average_ns, took_ns.min(SAMPLE_NS_MAX));
-        let limit_ns = WAIT_NS_MIN / if self.is_slow.load(Relaxed) { 2 } else { 1 };
+        let average_ns = follow(&self.average_ns, took_ns.min(SAMPLE_NS_MAX), WINDOW);
+        let limit_ns = if self.is_slow.load(Relaxed) {
+            WAIT_NS_MIN / 2
+        } else if self.is_writing.load(Relaxed) {
+            WAIT_NS_MIN * BESIDE_WRITE_FACTOR
+        } else {
+            WAIT_NS_MIN
+        };
         self.is_slow.store(average_ns > limit_ns, Relaxed);
+        let mut wait_ns = 0;
         if took_ns > WAIT_NS_MIN {
+            wait_ns = took_ns.min(WAIT_NS_MAX);
             self.total_ns.fetch_add(took_ns, Relaxed);
             self.last_wait_at_ns.store(now_ns, Relaxed);
             if average_ns > limit_ns {
-                follow(&self.wait_ns, took_ns.min(WAIT_NS_MAX));
+                follow(&self.wait_ns, wait_ns, WINDOW);
             }
         }
+        follow(&self.mean_wait_ns, wait_ns, MEAN_WINDOW);
     }
 
     /// The same for the step with this number in a scan. Only about one in a page counts as quick.
@@ -109,14 +137,19 @@ impl ReadWaits {
         Duration::from_nanos(self.wait_ns.load(Relaxed))
     }
 
+    /// The mean wait of recent reads, including those that did not wait.
+    pub fn mean(&self) -> Duration {
+        Duration::from_nanos(self.mean_wait_ns.load(Relaxed))
+    }
+
     /// The sum of all waits.
     pub fn total(&self) -> Duration {
         Duration::from_nanos(self.total_ns.load(Relaxed))
     }
 }
 
-fn follow(average: &AtomicU64, sample: u64) -> u64 {
-    let next = (average.load(Relaxed) * (WINDOW - 1) + sample) / WINDOW;
+fn follow(average: &AtomicU64, sample: u64, window: u64) -> u64 {
+    let next = (average.load(Relaxed) * (window - 1) + sample) / window;
     average.store(next, Relaxed);
     next
 }
@@ -143,5 +176,42 @@ mod tests {
         assert!(!is_slow_after(300, 5, 0));
         let _pause = waits.pause();
         assert!(!is_slow_after(30, 1000, 0));
+    }
+
+    #[test]
+    fn beside_a_write_more_reads_must_wait_before_they_are_slow() {
+        thread_local!(static NOW_NS: Cell<u64> = const { Cell::new(0) });
+        let waits = ReadWaits::new(|| Duration::from_nanos(NOW_NS.get()));
+        let is_slow_after_waits = |reads| {
+            for _ in 0..reads {
+                waits.note(NOW_NS.replace(NOW_NS.get() + SAMPLE_NS_MAX), 0);
+            }
+            waits.is_slow()
+        };
+        waits.beside_write(|| {
+            assert!(!is_slow_after_waits(10));
+            assert!(is_slow_after_waits(10));
+        });
+    }
+
+    #[test]
+    fn the_mean_wait_follows_the_share_of_reads_that_wait() {
+        thread_local!(static NOW_NS: Cell<u64> = const { Cell::new(0) });
+        let waits = ReadWaits::new(|| Duration::from_nanos(NOW_NS.get()));
+        let read = |reads, us: u64| {
+            for _ in 0..reads {
+                waits.note(NOW_NS.replace(NOW_NS.get() + 1000 * us), 0);
+            }
+        };
+        for _ in 0..20 {
+            read(900, 5);
+            read(100, 1000);
+        }
+        assert!(waits.usual() > Duration::from_micros(900));
+        assert!((80..150).contains(&waits.mean().as_micros()));
+        read(10_000, 1000);
+        assert!(waits.mean() > Duration::from_micros(950));
+        read(20_000, 5);
+        assert_eq!(waits.mean(), Duration::ZERO);
     }
 }

@@ -22,12 +22,32 @@ impl DeltaEngine {
         let keys = self.engine.property("kvd.keys");
         let keys = keys.and_then(|keys| keys.parse().ok()).unwrap_or(0);
         let limits = self.limits_in_force()?;
-        let runs = limits.can_merge(&view.counts()) && (all || limits.is_merge_due(&view, keys));
+        let is_wanted = all || self.is_behind_pace() || limits.is_merge_due(&view, keys);
+        let runs = is_wanted && limits.can_merge(&view.counts());
         drop(view);
         if runs {
             self.merge_step()?;
         }
         Ok(runs)
+    }
+
+    /// Merges until another delta may be added.
+    pub(super) fn make_room(&self) -> Result<()> {
+        loop {
+            let limits = self.limits_in_force()?;
+            let counts = self.counts();
+            let must_merge =
+                limits.is_exceeded(&counts) || self.is_behind_pace() && limits.can_merge(&counts);
+            if !must_merge {
+                return Ok(());
+            }
+            self.merge_step()?;
+        }
+    }
+
+    fn is_behind_pace(&self) -> bool {
+        let changes_max = *self.paced_changes_max.locked();
+        changes_max.is_some_and(|max| self.counts().changes > max)
     }
 
     /// Also syncs the engine, so that it can reuse the freed pages.

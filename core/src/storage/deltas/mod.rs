@@ -40,6 +40,8 @@ pub(super) struct DeltaEngine {
     limits: Mutex<Option<DeltaLimits>>,
     /// The key at which the next merge step begins.
     hand: Mutex<Vec<u8>>,
+    /// The result of [`policy::paced_changes_max`] after the last delta was added.
+    paced_changes_max: Mutex<Option<usize>>,
 }
 
 enum Contents {
@@ -69,6 +71,7 @@ impl DeltaEngine {
             contents: RwLock::new(contents),
             limits: Mutex::default(),
             hand: Mutex::default(),
+            paced_changes_max: Mutex::default(),
         }
     }
 

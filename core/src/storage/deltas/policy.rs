@@ -14,6 +14,9 @@ const FLUSHES_HELD_MIN: usize = 2;
 const DELTAS_DUE: usize = 36;
 const DELTAS_MAX: usize = 48;
 
+/// From this many deltas on, merges must keep pace with the flushes; see [`paced_changes_max`].
+const DELTAS_PACED: usize = 24;
+
 /// Scans must skip the deletions in the table and in deltas. This many are flushed or merged, if they
 /// are most of the changes.
 pub const DELETIONS_MAX: usize = 3 << 16;
@@ -51,6 +54,30 @@ pub struct DeltaCounts {
     pub bytes: u64,
     /// The memory of the indexes and filters.
     pub memory: usize,
+}
+
+/// The changes that the deltas may still hold when the next flush adds one; `None` for any number.
+///
+/// A delta disappears only after a whole round of merges. If the flush that meets the limit on deltas
+/// had to run that round, writes would stop meanwhile. So the work that makes each delta disappear in
+/// time is spread over the flushes that are left.
+pub(super) fn paced_changes_max(view: &DeltaView) -> Option<usize> {
+    let counts = view.counts();
+    if counts.deltas < DELTAS_PACED {
+        return None;
+    }
+    let flushes_left = DELTAS_MAX.saturating_sub(counts.deltas) + 1..;
+    let shares = view
+        .deltas
+        .iter()
+        .zip(flushes_left)
+        .map(|(delta, flushes)| {
+            // The ranges that are next have the changes of a whole round, twice as many as the average.
+            let left = delta.counts.changes as f64 / delta.original_changes() as f64;
+            (2.0 * left).min(1.0) / flushes as f64
+        });
+    let share = shares.fold(0.0, f64::max);
+    Some((counts.changes as f64 * (1.0 - share)) as usize)
 }
 
 impl DeltaLimits {

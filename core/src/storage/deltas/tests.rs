@@ -261,6 +261,23 @@ fn a_flush_merges_when_the_deltas_have_reached_a_limit() {
 }
 
 #[test]
+fn no_flush_runs_a_whole_round_of_merges() {
+    const FLUSH_KEYS: usize = 300;
+    const FLUSHES: usize = 100;
+    let bench = Bench::new();
+    let deltas = bench.open();
+    for flush in 0..FLUSHES {
+        // Each flush has new keys all over the key space.
+        let keys = (0..FLUSH_KEYS).map(|n| key(n * FLUSHES + flush));
+        let changes: Changes = keys.map(|key| (key, Some(vec![1; 100]))).collect();
+        deltas.write(&ops(&changes), &mark(flush as u64)).unwrap();
+        let merged = bench.own_writes.swap(0, SeqCst);
+        assert!(merged <= 5 * FLUSH_KEYS, "flush {flush} merged {merged}");
+    }
+    assert!((40..=48).contains(&deltas.counts().deltas));
+}
+
+#[test]
 fn a_delta_is_begun_only_if_the_engine_asks_and_the_node_allows_it() {
     let silent = DeltaEngine::new(Arc::new(MemoryEngine::new()));
     silent.set_limits(ROOMY);
@@ -318,11 +335,12 @@ fn a_sweep_or_a_small_flush_takes_one_write_and_adds_no_delta() {
 #[test]
 fn a_small_flush_of_keys_that_many_deltas_have_becomes_a_delta() {
     let deltas = Bench::new().open();
-    for index in 1..=30 {
+    // With more deltas, the flushes would merge.
+    for index in 1..=20 {
         fill(&deltas, 0..CHANGES_MIN, index);
     }
-    fill(&deltas, 0..10, 31);
-    assert_eq!(deltas.counts().deltas, 31);
+    fill(&deltas, 0..CHANGES_MIN - 1, 21);
+    assert_eq!(deltas.counts().deltas, 21);
 }
 
 #[test]

@@ -268,6 +268,7 @@ impl FlushWorker {
     }
 
     fn flush(&self, backlog: Backlog) -> storage::Result<()> {
+        self.checkpoints.flush_begins();
         while self.store_some(backlog.last_memtable)? > 0 {}
         self.checkpoints.set_flushed(backlog.work, backlog.keys);
         Ok(())

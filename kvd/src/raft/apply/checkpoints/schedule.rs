@@ -52,16 +52,12 @@ pub(crate) fn replay_work(apply_time: Duration, log_bytes: usize) -> Duration {
 /// A replay has this many reads in flight on average, since it applies between its fetches.
 const REPLAY_READS: u32 = fetch::READERS as u32 / 2;
 
-/// The time of a replay's first read of a key, on the disk that reads have last waited for.
-fn cold_key_time(store: &Store) -> Duration {
-    lookup_time(store).max(wait_per_key(store))
-}
-
+/// What a replay's first read of a key costs, if it waits for the disk as often as recent reads.
 fn wait_per_key(store: &Store) -> Duration {
     let wait = store
         .engine()
         .costs()
-        .map(|costs| costs.read_waits().usual());
+        .map(|costs| costs.read_waits().mean());
     wait.unwrap_or_default() / REPLAY_READS
 }
 
@@ -117,6 +113,8 @@ struct ScheduleState {
     synced: Duration,
     /// The time of a replay's first read of a key, as of the last sync.
     cold_key_time: Duration,
+    /// The [`wait_per_key`] when the last flush began.
+    wait_before_flush: Duration,
     /// The keys that were flushed since the last sync.
     flushed_keys: usize,
     /// The size of the short writes since the last sync. A replay needs that memory again.
@@ -158,10 +156,12 @@ impl CheckpointSchedule {
     /// `replayed` is the work of the replay at the start.
     pub(super) fn new(store: Arc<Store>, replayed: Duration) -> Self {
         let counters = store.counters();
+        let wait = wait_per_key(&store);
         let mut state = ScheduleState {
             target: Values::default().recovery_target,
             applied: replayed,
-            cold_key_time: cold_key_time(&store),
+            cold_key_time: lookup_time(&store).max(wait),
+            wait_before_flush: wait,
             synced_changes: counters.flushed_changes,
             changes_max: u64::MAX,
             inherited_changes: counters.changes - counters.flushed_changes,
@@ -200,6 +200,11 @@ impl CheckpointSchedule {
         self.state.locked().applied
     }
 
+    pub(super) fn flush_begins(&self) {
+        let wait = wait_per_key(&self.store);
+        self.state.locked().wait_before_flush = wait;
+    }
+
     pub(super) fn set_flushed(&self, work: Duration, keys: usize) {
         let mut state = self.state.locked();
         state.flushed = work;
@@ -218,9 +223,11 @@ impl CheckpointSchedule {
     /// Records that everything flushed is now durable.
     pub(super) fn set_synced(&self) {
         let synced_changes = self.store.stored_changes();
-        let cold_key_time = cold_key_time(&self.store);
+        let lookup = lookup_time(&self.store);
+        let wait = wait_per_key(&self.store);
         let mut state = self.state.locked();
-        state.cold_key_time = cold_key_time;
+        // Reads also wait behind a checkpoint's writes, which a replay does not have.
+        state.cold_key_time = lookup.max(wait.min(state.wait_before_flush));
         if synced_changes >= state.synced_changes + state.inherited_changes {
             (state.inherited, state.inherited_changes) = (Duration::ZERO, 0);
         }

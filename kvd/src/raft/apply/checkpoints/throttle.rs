@@ -10,7 +10,7 @@ use kvd_core::lock::Locked as _;
 use tokio::time::Instant;
 
 /// The target pressure at the end of a flush. The rest is headroom for slow flushes.
-const TARGET_PRESSURE: f64 = 0.45;
+pub(super) const TARGET_PRESSURE: f64 = 0.45;
 
 /// Beyond the target, the share of the remaining headroom to use until the flush should end.
 const REMAINDER_SHARE: f64 = 0.25;
@@ -86,6 +86,8 @@ impl Throttle {
     /// Records the end of a flush.
     pub(super) fn flush_ended(&self, now: Instant) {
         let mut state = self.0.locked();
+        // The delay was owed to this flush. Other jobs may follow it without a break.
+        state.debt_s = 0.0;
         if let Some(busy) = state.busy.take()
             && busy.stored >= SAMPLE_BYTES_MIN
         {
@@ -205,6 +207,18 @@ mod tests {
         let level = outcome(&[5.0; 20], 0.000_5);
         assert!(level.longest < 0.025, "{}", level.longest);
         assert!(level.idle < level.busy * 0.05, "{}", level.idle);
+    }
+
+    #[test]
+    fn the_delay_of_a_bulk_load_ends_with_its_flush() {
+        let (throttle, now) = (Throttle::default(), Instant::now());
+        throttle.flush_started(now);
+        throttle.pause(0.0, 1 << 30, now);
+        assert_eq!(throttle.pause(0.4, 1 << 30, now), Some(PAUSE_MAX));
+        throttle.flush_ended(now);
+        // A merge follows.
+        throttle.flush_started(now);
+        assert_eq!(throttle.pause(0.0, 0, now), None);
     }
 
     /// As when three nodes share a disk.
