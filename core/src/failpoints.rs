@@ -168,6 +168,7 @@ mod points {
         "log_append_begun",
         "log_append_after",
         "log_chunk_closed",
+        "log_header_synced",
         "log_vote_before",
         "log_vote_after",
         "log_truncate_before",

@@ -4,7 +4,7 @@
 //! behaviour below it. A released level is frozen, and all changes of one release share one level.
 
 /// The newest feature level that this version supports.
-pub const FEATURE_LEVEL: u16 = 12;
+pub const FEATURE_LEVEL: u16 = 13;
 
 /// The feature level of version 0.1.0, which every member supports.
 pub const FIRST_LEVEL: u16 = 1;
@@ -78,6 +78,9 @@ pub(crate) const SWAP_HISTORY_LEVEL: u16 = 12;
 
 /// An entry carries the limit on the memory of its commands.
 pub const COMMAND_LIMIT_LEVEL: u16 = 12;
+
+/// The log marks its flushes, which an earlier version cannot read.
+pub const FLUSH_MARKS_LEVEL: u16 = 13;
 
 /// A release of Redis whose behaviour kvd follows.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]

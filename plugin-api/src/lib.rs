@@ -157,12 +157,10 @@
 //!
 //! 1. A write applies its batch and its mark atomically: for readers, for views, and for
 //!    crash recovery.
+//! 2. A write is visible once it has returned. Within a batch, later changes see earlier ones.
 //! 3. After a crash at any moment, the state is exactly the state after some write.
 //!    [`Backend::mark`] returns that write's mark, which is no older than the mark that
 //!    [`Backend::sync`] last returned.
-//! 3. After a crash at any moment the state is exactly that after some write; [`Backend::mark`]
-//!    returns that write's mark, and it is not older than the mark that [`Backend::sync`] last
-//!    returned.
 //! 4. Later writes do not change a view.
 //! 5. An engine declares its capabilities and limits in [`Backend::CAPS`] and [`Backend::LIMITS`].
 //!    kvd asks for nothing that is not claimed there.
@@ -284,7 +282,7 @@ pub use contents::Contents;
 pub use gen_dir::{GenDir, Generation};
 pub use long_keys::{LongKeys, Stored, StoredMut};
 pub use types::{Caps, Error, ErrorKind, Limits, OptionKind, OptionSpec, Options, Result};
-pub use write_out::{begin_write_out, write_out, write_out_pieces};
+pub use write_out::{begin_write_out, write_out, write_out_pieces, write_out_yielding};
 
 #[doc(hidden)]
 pub use abi_stable;

@@ -2,6 +2,7 @@
 
 use std::fs::File;
 use std::io;
+use std::iter;
 use std::ops::Range;
 use std::time::Duration;
 
@@ -43,6 +44,23 @@ pub fn write_out_pieces(
         let _ = (file, pieces, pause);
         Ok(Duration::ZERO)
     }
+}
+
+/// Writes back one byte range of `file`, and then pauses for as long as kvd asks. Nothing is durable
+/// until the fsync that must follow.
+///
+/// The range should hold a few milliseconds of disk time: half a megabyte in a row, or twenty
+/// scattered pages. kvd asks for a pause only while the Raft log's syncs are slowed and the engine
+/// keeps up with the writes. It also counts each range as progress, so that a long checkpoint is not
+/// taken for a hung disk. There is no pause under a kvd before 0.7.0.
+///
+/// # Errors
+///
+/// As for [`write_out`].
+pub fn write_out_yielding(file: &File, piece: Range<u64>) -> io::Result<()> {
+    let took = write_out_pieces(file, iter::once(piece), 0.0)?;
+    crate::abi::pacing::after_piece(took);
+    Ok(())
 }
 
 /// Starts writeback of a byte range without waiting for it. It does nothing where `sync_file_range`

@@ -2,7 +2,8 @@
  * Delays a node's file operations, like a slow or hung volume.
  *
  *   KVD_SLOW_ARMED  a file that arms a delay while it exists. It holds one line, KIND MS PART:
- *                     KIND  sync, write, read, name (open, stat, rename, remove and so on), or all
+ *                     KIND  sync, write, writeback, read or name (open, stat, rename, remove and so
+ *                           on), several of them with commas, or all
  *                     MS    the delay of each call; a call ends early once the line changes
  *                     PART  a part of the path of the files concerned
  *   KVD_SLOW_READS  a file that adds 0.5 ms to each pread while it exists, as on a network volume
@@ -44,16 +45,26 @@ static long now_ms(void)
     return now.tv_sec * 1000 + now.tv_nsec / 1000000;
 }
 
+/* Whether `kind` is among `kinds`, which this overwrites. */
+static int is_listed(const char *kind, char *kinds)
+{
+    const char *one;
+    while ((one = strsep(&kinds, ",")))
+        if (!strcmp(one, kind) || !strcmp(one, "all"))
+            return 1;
+    return 0;
+}
+
 /* Delays a call on `path`, or on the file `fd` if there is no path. */
 static void delay(const char *kind, int fd, const char *path)
 {
-    char line[LINE_MAX_BYTES], again[LINE_MAX_BYTES], armed_kind[16], link[64], target[4096];
+    char line[LINE_MAX_BYTES], again[LINE_MAX_BYTES], armed_kind[48], link[64], target[4096];
     const struct timespec step = {0, STEP_MS * 1000000L};
     long ms, until;
     int part;
-    if (!read_armed(line) || sscanf(line, "%15s %ld %n", armed_kind, &ms, &part) != 2)
+    if (!read_armed(line) || sscanf(line, "%47s %ld %n", armed_kind, &ms, &part) != 2)
         return;
-    if (strcmp(armed_kind, kind) && strcmp(armed_kind, "all"))
+    if (!is_listed(kind, armed_kind))
         return;
     if (!path) {
         ssize_t len;
@@ -98,6 +109,9 @@ DELAYED(ssize_t, writev, "write", fd, NULL, (int fd, const void *iov, int count)
 DELAYED(ssize_t, pwrite64, "write", fd, NULL, (int fd, const void *buf, size_t len, off64_t at),
         (fd, buf, len, at))
 DELAYED(int, ftruncate64, "write", fd, NULL, (int fd, off64_t len), (fd, len))
+/* Only a call that waits for the writeback, with the flag SYNC_FILE_RANGE_WAIT_AFTER, takes time. */
+DELAYED(int, sync_file_range, "writeback", flags & 4 ? fd : -1, NULL,
+        (int fd, off64_t at, off64_t len, unsigned flags), (fd, at, len, flags))
 DELAYED(ssize_t, read, "read", fd, NULL, (int fd, void *buf, size_t len), (fd, buf, len))
 DELAYED(ssize_t, pread, "read", fd, after_cold_read(), (int fd, void *buf, size_t len, off_t at),
         (fd, buf, len, at))

@@ -6,6 +6,7 @@
 mod clock;
 mod descriptors;
 mod disk_probe;
+pub(crate) mod disk_share;
 mod lane;
 mod memory;
 mod net;

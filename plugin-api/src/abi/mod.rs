@@ -3,4 +3,5 @@
 
 #[cfg(feature = "host")]
 pub mod c;
+pub(crate) mod pacing;
 pub mod v1;

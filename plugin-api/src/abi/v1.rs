@@ -102,6 +102,10 @@ pub struct EntrySource<'a> {
 /// options, see `Options::pack`.
 pub const EXT_RECONFIGURE: u32 = 1;
 
+/// The `ext` operation that offers to pace the library's writeback. The sink has no context, and stays
+/// valid for good on any thread. It takes the nanoseconds of one piece, as eight little-endian bytes.
+pub const EXT_PACE: u32 = 2;
+
 pub const SOURCE_END: u8 = 0;
 pub const SOURCE_ENTRY: u8 = 1;
 pub const SOURCE_FAILED: u8 = 2;
@@ -511,12 +515,7 @@ impl<B: Backend> AbiEngine for Shim<B> {
         contain(|| self.0.close())
     }
 
-    fn ext(
-        &self,
-        op: u32,
-        request: RSlice<'_, u8>,
-        _out: ValueSink<'_>,
-    ) -> RResult<bool, AbiError> {
+    fn ext(&self, op: u32, request: RSlice<'_, u8>, out: ValueSink<'_>) -> RResult<bool, AbiError> {
         contain(|| match op {
             EXT_RECONFIGURE if B::CAPS.contains(Caps::RECONFIGURE) => {
                 let pairs = Options::unpack(request.as_slice())?;
@@ -524,6 +523,10 @@ impl<B: Backend> AbiEngine for Shim<B> {
                 Ok(true)
             }
             EXT_RECONFIGURE => Err(Error::unsupported("reconfigure")),
+            EXT_PACE => {
+                super::pacing::keep_callback(&out);
+                Ok(true)
+            }
             _ => Err(Error::unsupported(&format!("call {op}"))),
         })
     }

@@ -78,6 +78,10 @@ impl End {
 
 impl Engine {
     pub(super) fn new(engine: v1::EngineBox, description: Description) -> Self {
+        if let Some(sink) = crate::abi::pacing::host_sink() {
+            // An older library does not know the call, and paces itself.
+            drop(engine.ext(v1::EXT_PACE, RSlice::EMPTY, sink));
+        }
         Engine {
             engine,
             description,

@@ -13,6 +13,8 @@ pub mod template;
 #[cfg(test)]
 mod tests;
 
+#[doc(hidden)]
+pub use crate::abi::pacing::pace_writeback_with;
 pub use engine::{Engine, EngineView};
 pub use load::{Description, LoadError, Manifest, OptionInfo, Plugin, open_linked, read_manifest};
 pub use peek::peek_manifest;

@@ -12,16 +12,13 @@ use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, SystemTime};
 
-use kvd_plugin_api::write_out_pieces;
+use kvd_plugin_api::write_out_yielding;
 
 /// The tree's subdirectory for tables.
 const TABLES: &str = "tables";
 
 /// This many bytes are written at a time.
-const PIECE: u64 = 128 << 10;
-
-/// After each piece, pause for as long as it took, to leave the disk free for other I/O.
-const PAUSE: f64 = 1.0;
+const PIECE: u64 = 512 << 10;
 
 /// The polling interval while tables are being written.
 const PERIOD: Duration = Duration::from_millis(10);
@@ -183,8 +180,9 @@ impl Growing {
             self.rested += 1;
             return Ok(());
         }
-        let pieces = (self.done..end).step_by(PIECE as usize);
-        write_out_pieces(&self.file, pieces.map(|at| at..at + PIECE), PAUSE)?;
+        for at in (self.done..end).step_by(PIECE as usize) {
+            write_out_yielding(&self.file, at..at + PIECE)?;
+        }
         (self.done, self.rested) = (end, 0);
         Ok(())
     }

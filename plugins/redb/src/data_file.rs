@@ -6,12 +6,11 @@ use std::ops::Bound;
 use std::path::Path;
 use std::sync::Arc;
 
-use kvd_plugin_api::{Error, ErrorKind, Result};
+use kvd_plugin_api::{Error, ErrorKind, Result, write_out_yielding};
 use redb::backends::FileBackend;
 use redb::{BackendError, StorageBackend};
 
 use crate::error::{from_redb, note_failure};
-use crate::pacer::Pacer;
 use crate::write_behind::{Backlog, WriteBehind};
 
 /// Wraps redb's `FileBackend` and changes how it syncs.
@@ -21,18 +20,17 @@ pub(crate) struct DataFile {
     /// Another handle to the same file.
     file: File,
     behind: WriteBehind,
-    pacer: Arc<Pacer>,
 }
 
 impl DataFile {
     /// A new file at `path`.
-    pub(crate) fn create(path: &Path, pacer: &Arc<Pacer>) -> Result<Self> {
-        Self::with(OpenOptions::new().create(true).truncate(false), path, pacer)
+    pub(crate) fn create(path: &Path) -> Result<Self> {
+        Self::with(OpenOptions::new().create(true).truncate(false), path)
     }
 
     /// Opens an existing redb file.
-    pub(crate) fn open(path: &Path, pacer: &Arc<Pacer>) -> Result<Self> {
-        let file = Self::with(&mut OpenOptions::new(), path, pacer)?;
+    pub(crate) fn open(path: &Path) -> Result<Self> {
+        let file = Self::with(&mut OpenOptions::new(), path)?;
         // redb would treat an empty file as a new database.
         match file.len().map_err(from_redb)? {
             0 => Err(Error::new(ErrorKind::Corruption, "redb: the file is empty")),
@@ -53,7 +51,7 @@ impl DataFile {
         self.behind.backlog()
     }
 
-    fn with(options: &mut OpenOptions, path: &Path, pacer: &Arc<Pacer>) -> Result<Self> {
+    fn with(options: &mut OpenOptions, path: &Path) -> Result<Self> {
         let opened = options.read(true).write(true).open(path);
         let file = opened.map_err(from_redb)?;
         let same = file.try_clone().map_err(from_redb)?;
@@ -63,8 +61,7 @@ impl DataFile {
         Ok(DataFile {
             inner: FileBackend::new(same).map_err(from_redb)?,
             file,
-            behind: WriteBehind::start(other, pacer).map_err(from_redb)?,
-            pacer: Arc::clone(pacer),
+            behind: WriteBehind::start(other).map_err(from_redb)?,
         })
     }
 }
@@ -85,7 +82,8 @@ impl StorageBackend for DataFile {
     }
 
     fn sync_data(&self) -> io::Result<()> {
-        let written = self.pacer.write_out(&self.file, self.behind.rest());
+        let write_out = |piece| write_out_yielding(&self.file, piece);
+        let written = self.behind.rest().try_for_each(write_out);
         written
             .and_then(|()| self.inner.sync_data())
             .inspect_err(note_failure)

@@ -73,13 +73,10 @@ fn text(error: &Redb) -> String {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Arc;
-
     use redb::StorageBackend as _;
 
     use super::*;
     use crate::data_file::DataFile;
-    use crate::pacer::Pacer;
 
     #[test]
     fn full_disk_is_distinguished_from_other_io_errors() {
@@ -94,7 +91,7 @@ mod tests {
     #[test]
     fn a_call_after_a_failed_file_operation_names_that_failure() {
         let dir = tempfile::tempdir().unwrap();
-        let file = DataFile::create(&dir.path().join("data"), &Arc::new(Pacer::new())).unwrap();
+        let file = DataFile::create(&dir.path().join("data")).unwrap();
         let cause = file.write(i64::MAX as u64, b"beyond any file").unwrap_err();
         let later = from_redb(Redb::PreviousIo).to_string();
         assert!(later.contains(&cause.to_string()), "{later}");

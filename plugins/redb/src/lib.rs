@@ -6,8 +6,8 @@
 //! handle.
 
 mod data_file;
+mod dirty_pages;
 mod error;
-mod pacer;
 mod store;
 #[cfg(test)]
 mod tests;

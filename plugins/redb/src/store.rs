@@ -14,7 +14,6 @@ use redb::{
 
 use crate::data_file::DataFile;
 use crate::error::from_redb;
-use crate::pacer::Pacer;
 use crate::write_behind::Backlog;
 
 const DATA: TableDefinition<'static, &[u8], &[u8]> = TableDefinition::new("data");
@@ -47,7 +46,6 @@ const READ_AHEAD_MIN: u64 = 64 << 20;
 pub(crate) struct Store {
     db: Database,
     path: PathBuf,
-    pacer: Arc<Pacer>,
     backlog: Arc<Backlog>,
     /// The most bytes of pages that one transaction may dirty.
     piece_bytes: usize,
@@ -58,21 +56,19 @@ pub(crate) struct Store {
 impl Store {
     /// Creates a new file at `path`.
     pub(crate) fn create(path: &Path, cache_bytes: usize) -> Result<Store> {
-        let pacer = Arc::new(Pacer::new());
-        let file = DataFile::create(path, &pacer)?;
+        let file = DataFile::create(path)?;
         let backlog = file.backlog();
         let db = Builder::new()
             .set_cache_size(cache_bytes)
             .create_with_backend(file)
             .map_err(from_redb)?;
-        Store::with_database(db, path, pacer, backlog, cache_bytes)
+        Store::with_database(db, path, backlog, cache_bytes)
     }
 
     /// Opens the existing file at `path`, and repairs it after a crash. Verifies every page's
     /// checksum if the file is no larger than `checked_bytes_max`.
     pub(crate) fn open(path: &Path, cache_bytes: usize, checked_bytes_max: u64) -> Result<Store> {
-        let pacer = Arc::new(Pacer::new());
-        let file = DataFile::open(path, &pacer)?;
+        let file = DataFile::open(path)?;
         let check = file.len().map_err(from_redb)? <= checked_bytes_max;
         if check {
             // Data that does not fit in memory would be read twice.
@@ -89,14 +85,13 @@ impl Store {
             // commit, each later open would repair the file again.
             commit_durably(db.begin_write().map_err(from_redb)?)?;
         }
-        Store::with_database(db, path, pacer, backlog, cache_bytes)
+        Store::with_database(db, path, backlog, cache_bytes)
     }
 
     /// Wraps an open database with a cache of `cache_bytes`; creates the tables if there are none.
     pub(crate) fn with_database(
         db: Database,
         path: &Path,
-        pacer: Arc<Pacer>,
         backlog: Arc<Backlog>,
         cache_bytes: usize,
     ) -> Result<Store> {
@@ -112,7 +107,6 @@ impl Store {
         Ok(Store {
             db,
             path: path.to_owned(),
-            pacer,
             backlog,
             // Half of the cache holds dirty pages, and some of those are branch pages.
             piece_bytes: cache_bytes / 4,
@@ -157,19 +151,17 @@ impl Store {
         for op in batch {
             LIMITS.check(op)?;
         }
-        self.pacer.work(|| {
-            let mut left = batch;
-            loop {
-                let (piece, rest) = left.split_at(self.fitting(left));
-                self.begun_changes.fetch_add(piece.len(), Relaxed);
-                self.commit(piece, rest.is_empty().then_some(mark))?;
-                if rest.is_empty() {
-                    self.begun_changes.store(0, Relaxed);
-                    return Ok(());
-                }
-                left = rest;
+        let mut left = batch;
+        loop {
+            let (piece, rest) = left.split_at(self.fitting(left));
+            self.begun_changes.fetch_add(piece.len(), Relaxed);
+            self.commit(piece, rest.is_empty().then_some(mark))?;
+            if rest.is_empty() {
+                self.begun_changes.store(0, Relaxed);
+                return Ok(());
             }
-        })
+            left = rest;
+        }
     }
 
     /// How far into the running batch the host should read. More pages would not stay in the cache.
@@ -242,8 +234,7 @@ impl Store {
 
     /// Makes all earlier writes durable.
     pub(crate) fn sync(&self) -> Result<()> {
-        let commit = || commit_durably(self.db.begin_write().map_err(from_redb)?);
-        self.pacer.sync(commit)
+        commit_durably(self.db.begin_write().map_err(from_redb)?)
     }
 
     /// Fills a new store from `feed`; durable on return.

@@ -12,7 +12,6 @@ use redb::{
     Builder, ReadableDatabase as _, ReadableTableMetadata as _, StorageBackend, TableDefinition,
 };
 
-use crate::pacer::Pacer;
 use crate::store::Store;
 use crate::{CHECK_ON_OPEN, RedbBackend, Settings};
 
@@ -444,10 +443,8 @@ fn store(disk: &Disk) -> Arc<Store> {
         .create_with_backend(disk.clone())
         .unwrap();
     // Claim a tiny cache, so that a batch needs a transaction for every two changes.
-    let (pacer, cache_bytes) = (Arc::new(Pacer::new()), 20_000);
-    Arc::new(
-        Store::with_database(db, Path::new("memory"), pacer, Arc::default(), cache_bytes).unwrap(),
-    )
+    let cache_bytes = 20_000;
+    Arc::new(Store::with_database(db, Path::new("memory"), Arc::default(), cache_bytes).unwrap())
 }
 
 #[test]

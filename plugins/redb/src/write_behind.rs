@@ -6,27 +6,15 @@
 //! Writes wait when the thread falls behind. Otherwise a system-wide `sync` could block the Raft
 //! log for seconds.
 
-use std::collections::BTreeMap;
 use std::fs::File;
 use std::io;
-use std::iter;
 use std::ops::Range;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::thread::{self, JoinHandle};
 
-use kvd_plugin_api::write_out_pieces;
+use kvd_plugin_api::write_out_yielding;
 
-use crate::pacer::Pacer;
-
-/// Dirty bytes are tracked per part of this size.
-const PART: u64 = 512 << 10;
-
-/// The dirty bytes written back at a time, plus at most one part. It is small because the Raft
-/// log's syncs wait for it.
-const PIECE: u64 = 128 << 10;
-
-/// The most that a piece spans, in parts.
-const PIECE_PARTS_MAX: u64 = 16;
+use crate::dirty_pages::DirtyPages;
 
 /// Writeback starts above this many dirty bytes, since redb writes only roughly in file order.
 const BEHIND: u64 = 16 << 20;
@@ -50,7 +38,7 @@ pub(crate) struct Backlog {
 
 #[derive(Debug, Default)]
 struct State {
-    written: Written,
+    dirty: DirtyPages,
     /// The number of running syncs, which write back the rest themselves.
     syncs: usize,
     has_ended: bool,
@@ -72,9 +60,9 @@ impl Backlog {
             if state.has_ended {
                 return None;
             }
-            if state.syncs == 0 && state.written.bytes > BEHIND {
-                let piece = state.written.take();
-                if state.written.bytes <= BEHIND_MAX {
+            if state.syncs == 0 && state.dirty.bytes() > BEHIND {
+                let piece = state.dirty.take_piece();
+                if state.dirty.bytes() <= BEHIND_MAX {
                     self.changed.notify_all();
                 }
                 return piece;
@@ -86,7 +74,7 @@ impl Backlog {
     /// Blocks while too much is dirty. Must not be called by a reader or under redb's locks.
     pub(crate) fn room(&self) {
         let mut state = self.lock();
-        while state.syncs == 0 && state.written.bytes > BEHIND_MAX {
+        while state.syncs == 0 && state.dirty.bytes() > BEHIND_MAX {
             state = self.wait(state);
         }
     }
@@ -94,13 +82,13 @@ impl Backlog {
 
 impl WriteBehind {
     /// Starts writing back the ranges of `file` that are reported to [`written`](Self::written).
-    pub(crate) fn start(file: File, pacer: &Arc<Pacer>) -> io::Result<Self> {
+    pub(crate) fn start(file: File) -> io::Result<Self> {
         let backlog = Arc::<Backlog>::default();
-        let (pacer, known) = (Arc::clone(pacer), Arc::clone(&backlog));
+        let known = Arc::clone(&backlog);
         let follow = move || {
             while let Some(piece) = known.piece() {
                 // A failure here also fails the next sync, which uses another descriptor.
-                drop(write_out_pieces(&file, iter::once(piece), pacer.pause()));
+                drop(write_out_yielding(&file, piece));
             }
         };
         #[expect(
@@ -123,9 +111,9 @@ impl WriteBehind {
     /// Records a write of `len` bytes at `offset`.
     pub(crate) fn written(&self, offset: u64, len: usize) {
         let mut state = self.backlog.lock();
-        let was_due = state.written.bytes > BEHIND;
-        state.written.note(offset, len as u64);
-        if !was_due && state.written.bytes > BEHIND {
+        let was_due = state.dirty.bytes() > BEHIND;
+        state.dirty.add(offset, len as u64);
+        if !was_due && state.dirty.bytes() > BEHIND {
             self.backlog.changed.notify_all();
         }
     }
@@ -155,7 +143,7 @@ impl Iterator for Rest<'_> {
     type Item = Range<u64>;
 
     fn next(&mut self) -> Option<Range<u64>> {
-        self.0.lock().written.take()
+        self.0.lock().dirty.take_piece()
     }
 }
 
@@ -166,64 +154,14 @@ impl Drop for Rest<'_> {
     }
 }
 
-/// The parts of the file dirtied since the last write-back.
-#[derive(Debug, Default)]
-struct Written {
-    /// The dirty bytes of each part, by part number; bytes written twice count twice.
-    parts: BTreeMap<u64, u64>,
-    /// The sum over all parts.
-    bytes: u64,
-}
-
-impl Written {
-    fn note(&mut self, offset: u64, len: u64) {
-        let (mut at, end) = (offset, offset + len);
-        while at < end {
-            let part = at / PART;
-            let until = end.min((part + 1) * PART);
-            *self.parts.entry(part).or_default() += until - at;
-            at = until;
-        }
-        self.bytes += len;
-    }
-
-    /// Removes the first dirty piece and returns its byte range.
-    fn take(&mut self) -> Option<Range<u64>> {
-        let first = *self.parts.first_key_value()?.0;
-        let (mut end, mut bytes) = (first, 0);
-        while bytes < PIECE
-            && let Some(part) = self.parts.first_entry()
-            && *part.key() < first + PIECE_PARTS_MAX
-        {
-            end = part.key() + 1;
-            bytes += part.remove();
-        }
-        self.bytes -= bytes;
-        Some(first * PART..end * PART)
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    #[test]
-    fn pieces_are_sized_by_their_dirty_bytes() {
-        let mut written = Written::default();
-        // A page in each part, one part full of them, and one far away.
-        for part in 0..4 {
-            written.note(part * PART + 4096, 4096);
-        }
-        written.note(4 * PART - 4096, PART + 4096);
-        written.note(1000 * PART, 4096);
-        assert_eq!(written.take(), Some(0..5 * PART));
-        assert_eq!(written.take(), Some(1000 * PART..1001 * PART));
-        assert_eq!((written.take(), written.bytes), (None, 0));
-    }
+    const PART: u64 = 512 << 10;
 
     fn start() -> WriteBehind {
-        let file = tempfile::tempfile().unwrap();
-        WriteBehind::start(file, &Arc::new(Pacer::new())).unwrap()
+        WriteBehind::start(tempfile::tempfile().unwrap()).unwrap()
     }
 
     #[test]
@@ -233,7 +171,7 @@ mod tests {
         for part in 0..parts {
             behind.written(part * PART, PART as usize);
         }
-        while behind.backlog.lock().written.bytes > BEHIND {
+        while behind.backlog.lock().dirty.bytes() > BEHIND {
             thread::yield_now();
         }
         let mut rest = behind.rest();
@@ -248,10 +186,10 @@ mod tests {
         let behind = start();
         behind.written(0, 64 * BEHIND_MAX as usize);
         behind.backlog.room();
-        assert!(behind.backlog.lock().written.bytes <= BEHIND_MAX);
+        assert!(behind.backlog.lock().dirty.bytes() <= BEHIND_MAX);
         let _rest = behind.rest();
         behind.written(0, 2 * BEHIND_MAX as usize);
         behind.backlog.room();
-        assert!(behind.backlog.lock().written.bytes > BEHIND_MAX);
+        assert!(behind.backlog.lock().dirty.bytes() > BEHIND_MAX);
     }
 }

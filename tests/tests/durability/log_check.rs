@@ -228,8 +228,11 @@ fn a_lost_first_chunk_of_a_log_that_was_never_purged_is_refused() {
             journal.append(stopped.after(n), set(&key)).unwrap();
         }
     });
-    assert_eq!(stopped.chunks().len(), 2);
-    fs::remove_file(&stopped.chunks()[0]).unwrap();
+    // The first one has the format of an earlier feature level.
+    assert_eq!(stopped.chunks().len(), 3);
+    for chunk in &stopped.chunks()[..2] {
+        fs::remove_file(chunk).unwrap();
+    }
     let last = stopped.after(4).index;
     stopped.everything_is_refused(&format!("entry 0 is missing, as are those up to {last}"));
 }
@@ -265,7 +268,9 @@ fn a_chunk_that_is_cut_between_records_is_refused_with_the_missing_entry() {
 fn a_member_without_log_files_fails_verification() {
     let _shared = shared();
     let mut stopped = Stopped::new("redb");
-    fs::remove_file(&stopped.chunks()[0]).unwrap();
+    for chunk in stopped.chunks() {
+        fs::remove_file(chunk).unwrap();
+    }
     for tool in ["log", "data"] {
         refused(&[tool, "verify", stopped.dir()], exit::CONFIG, "lost");
     }

@@ -8,5 +8,6 @@ pub(crate) mod disk;
 pub(crate) mod failpoints;
 pub(crate) mod io_errors;
 pub(crate) mod log_check;
+mod log_format;
 pub(crate) mod memory;
 pub(crate) mod power;

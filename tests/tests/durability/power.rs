@@ -113,7 +113,8 @@ impl Disk {
                 lost += self.lose(&path, engine);
                 continue;
             }
-            let now = Synced::of(&fs::read(&path).unwrap());
+            let contents = fs::read(&path).unwrap();
+            let now = Synced::of(&contents);
             let keep = match self.synced.get(&path) {
                 _ if !self.named.contains(&path) => None,
                 // The file was synced under its temporary name before the rename.
@@ -131,7 +132,8 @@ impl Disk {
             if keep.length < now.length {
                 file.set_len(keep.length as u64).unwrap();
             }
-            for part in lost_parts(keep.used..now.used.min(keep.length)) {
+            let has_marks = contents.starts_with(b"kvdF");
+            for part in lost_parts(keep.used..now.used.min(keep.length), has_marks) {
                 file.write_all_at(&vec![0; part.len()], part.start as u64)
                     .unwrap();
             }
@@ -140,10 +142,10 @@ impl Disk {
     }
 }
 
-/// The lost ranges of an unsynced write over preallocated zeros: any sectors of a short flush, or
-/// all of a longer one, which the log does not write over zeros.
-fn lost_parts(unsynced: Range<usize>) -> Vec<Range<usize>> {
-    if unsynced.len() > 16 << 10 {
+/// The lost ranges of an unsynced write over preallocated zeros: any of its sectors. Without flush
+/// marks the log writes no long flush over zeros, so such a flush is lost whole.
+fn lost_parts(unsynced: Range<usize>, has_marks: bool) -> Vec<Range<usize>> {
+    if !has_marks && unsynced.len() > 16 << 10 {
         return vec![unsynced];
     }
     let mut random = StdRng::seed_from_u64(unsynced.end as u64);
@@ -281,6 +283,8 @@ fn ignored_syncs_are_detected_as_lost_writes() {
     let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
     let mut powered = powered(temp.path(), "memory");
+    // With flush marks, the node would find the damage and refuse to start.
+    powered.node.set_env("KVD_MAX_FEATURE_LEVEL", Some("12"));
     let acknowledged = Acknowledged::default();
     powered.node.start();
     kill_while_writing(&mut powered.node, &acknowledged);

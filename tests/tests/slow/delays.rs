@@ -21,8 +21,7 @@ pub(crate) fn delayable(node: Node) -> Node {
         .env("KVD_SLOW_ARMED", text(&armed))
 }
 
-/// Delays each call of a `kind` (`sync`, `write`, `read`, `name` or `all`) on the files whose path
-/// has `part`.
+/// Delays each call of a `kind` on the files whose path has `part`. `preload/slow_io.c` lists the kinds.
 pub(crate) fn delay(node: &Node, kind: &str, time: Duration, part: &str) {
     arm(&armed(node), kind, time, part);
 }

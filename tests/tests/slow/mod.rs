@@ -1,5 +1,6 @@
 //! Outside calls that are slow or hang: on the leader, on a follower and on all members.
 
+mod bulk_writes;
 mod cold;
 pub(crate) mod delays;
 mod directory;

@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 use super::{Fill, Object, Objects};
 use crate::env::{NotingProgress, note_progress};
 use crate::fs::sync_dir;
+use crate::raft::snapshot::writeback::WritebackFile;
 
 const PARTIAL: &str = ".partial-";
 
@@ -100,6 +101,7 @@ impl Objects for Directory {
                 .tempfile_in(folder)?;
             fill(&mut Reserving {
                 file: partial.as_file(),
+                out: WritebackFile::new(partial.as_file().try_clone()?),
                 reserve: self.reserve,
             })?;
             partial.as_file().sync_all()?;
@@ -132,6 +134,7 @@ impl Objects for Directory {
 /// Fails before the file takes the reserved part of its disk.
 struct Reserving<'a> {
     file: &'a File,
+    out: WritebackFile,
     reserve: u64,
 }
 
@@ -145,7 +148,7 @@ impl Write for Reserving<'_> {
                 return Err(io::Error::new(ErrorKind::StorageFull, text));
             }
         }
-        self.file.write(bytes).inspect(|_| note_progress())
+        self.out.write(bytes).inspect(|_| note_progress())
     }
 
     fn flush(&mut self) -> io::Result<()> {

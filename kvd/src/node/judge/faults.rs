@@ -26,8 +26,8 @@ const LOSS_MIN_PERMILLE: u16 = 40;
 /// chance alone gives smaller factors.
 const LOSSIER_FACTOR: u16 = 8;
 
-/// During a large checkpoint, the least delays are this many times as long.
-const CHECKPOINT_FACTOR: u64 = 16;
+/// During a large checkpoint or backup, the least delays are this many times as long.
+const BULK_WRITE_FACTOR: u64 = 16;
 
 /// After this many election timeouts, but not before [`STALL_MIN_MS`], a wait has stalled.
 const STALL_TIMEOUTS: u64 = 6;
@@ -189,7 +189,7 @@ pub(super) fn slowness(evidence: &Evidence, id: NodeId) -> Option<Fault> {
     }
     let tolerance = match progress.and_then(|progress| progress.upkeep) {
         None => 1,
-        Some(Upkeep::LargeCheckpoint) => CHECKPOINT_FACTOR,
+        Some(Upkeep::BulkWrite) => BULK_WRITE_FACTOR,
         Some(Upkeep::Rewrite) => return None,
     };
     let delays = evidence.delays(id)?;

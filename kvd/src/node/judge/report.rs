@@ -137,7 +137,9 @@ pub(in crate::node) enum LinkReport {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(in crate::node) enum Upkeep {
-    LargeCheckpoint,
+    /// A large checkpoint, or a large file that is written or read ahead.
+    #[serde(rename = "large_checkpoint")]
+    BulkWrite,
     Rewrite,
 }
 

@@ -14,6 +14,7 @@ use tokio::sync::watch;
 
 use crate::config::Values;
 use crate::data_dir::{Identity, Stage};
+use crate::env::disk_share;
 use crate::metrics::Metrics;
 use crate::node::core::{Core, Leadership};
 use crate::node::error::StartError;
@@ -79,6 +80,7 @@ impl Opener {
             let dir = resources.dir.lock();
             (dir.log(), dir.engine(), dir.snapshots())
         };
+        kvd_plugin_api::host::pace_writeback_with(disk_share::after_engine_piece);
         let engine = (self.open_engine)(&engine_dir).map_err(StartError::Engine)?;
         crash_point!("open_engine_after");
         if let Err(misfit) = setup.settings.limits.keyspace().fit(&engine.limits()) {

@@ -21,6 +21,7 @@ use crate::node::membership::announce::Announcer;
 use crate::node::peer::greeting::Greeter;
 use crate::node::peer::names::prefetch_names;
 use crate::node::services::Services;
+use crate::node::upkeep::log_format;
 use crate::node::upkeep::maintain::Maintenance;
 use crate::node::upkeep::merge::Merger;
 use crate::node::watchdog::{Landmarks, Watchdog};
@@ -207,6 +208,7 @@ impl Lifecycle {
                         .await,
                 );
                 services.levels.raise().await;
+                log_format::try_upgrade(core).await;
                 services.announcer.record_own_name(&identity.name).await;
                 // Local reads must not see keys that expired during the downtime.
                 services.ticker.tick_if_needed().await;
@@ -219,6 +221,9 @@ impl Lifecycle {
             }
         }
         tasks.push(self.spawn(services.levels.clone().run()));
+        if core.log.can_mark_flushes() {
+            tasks.push(self.spawn(log_format::upgrade(core.clone())));
+        }
         let (scope, runtime) = (&self.setup.scope, &self.setup.watchdog_runtime);
         tasks.push(
             scope

@@ -5,6 +5,7 @@ pub(super) mod budgets;
 pub(super) mod compaction;
 pub(super) mod export;
 pub(super) mod indexes;
+pub(super) mod log_format;
 pub(super) mod maintain;
 pub(super) mod merge;
 pub(super) mod turns;

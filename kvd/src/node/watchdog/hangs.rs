@@ -2,6 +2,7 @@
 //!
 //! The watchdog samples a number for each running call, and times how long it stays the same. Only
 //! time inside the log's files or the engine counts, so a slow script or a long command is no hang.
+//! Nor is a long checkpoint, while its writeback advances at a disk's usual rate.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -10,7 +11,7 @@ use kvd_core::planted;
 use kvd_core::storage::Call;
 use tokio::time::Instant;
 
-use crate::env::Watched as _;
+use crate::env::{Watched as _, disk_share};
 use crate::node::core::Core;
 use crate::node::judge::report::Waits;
 
@@ -24,6 +25,10 @@ const FLUSH_BYTES_PER_MS: u64 = 16 << 10;
 
 /// The same for a rewrite of the engine's files.
 const REWRITE_BYTES_PER_MS: u64 = 1 << 10;
+
+/// Each piece that the engine writes back makes up for this much of a wait for its writes. A piece
+/// takes a few milliseconds, so only a disk that crawls falls behind.
+const PIECE_ALLOWANCE: Duration = Duration::from_millis(200);
 
 /// A member reports its longest write to the engine in two periods, each of which ends at a checkpoint
 /// or after this time. Voters checkpoint in turn, so equal engines are not slow at the same moment.
@@ -80,10 +85,36 @@ impl Wait {
     }
 }
 
+/// How long one call has been running.
+#[derive(Debug, Clone, Copy, Default)]
+struct CallTime {
+    total: Duration,
+    /// The part that no progress explains.
+    unexplained: Duration,
+}
+
+impl CallTime {
+    /// The time after `elapsed`, in which the engine has written back so many `pieces`.
+    fn advanced(self, wait: Wait, elapsed: Duration, pieces: u64) -> Self {
+        let allowance = match wait {
+            Wait::Room | Wait::EngineWrite | Wait::Rewrite => {
+                PIECE_ALLOWANCE.saturating_mul(pieces.try_into().unwrap_or(u32::MAX))
+            }
+            Wait::LogFlush | Wait::LogRead | Wait::EngineRead | Wait::Directory => Duration::ZERO,
+        };
+        CallTime {
+            total: self.total + elapsed,
+            unexplained: (self.unexplained + elapsed).saturating_sub(allowance),
+        }
+    }
+}
+
 /// Times the running calls.
 #[derive(Default)]
 pub(super) struct CallTimer {
-    running: BTreeMap<(Wait, u64), Duration>,
+    running: BTreeMap<(Wait, u64), CallTime>,
+    /// The engine's pieces of writeback up to the last sample.
+    pieces: u64,
     /// In this period and the last.
     longest_writes: [Duration; 2],
     /// The durable index in this period, and its start.
@@ -107,9 +138,17 @@ impl CallTimer {
         let calls = calls
             .into_iter()
             .filter_map(|(wait, number)| Some((wait, number?)));
+        let pieces_before = std::mem::replace(&mut self.pieces, disk_share::engine_pieces());
+        let pieces = self.pieces - pieces_before;
+        let reads_waited = self.reads_may_wait_for_write(core);
         let timed = calls.chain(engine_calls(core, &self.running)).map(|call| {
             let before = self.running.get(&call);
-            (call, before.map_or(Duration::ZERO, |time| *time + elapsed))
+            let wait = match call.0 {
+                Wait::EngineRead if reads_waited => Wait::EngineWrite,
+                wait => wait,
+            };
+            let time = before.map(|time| time.advanced(wait, elapsed, pieces));
+            (call, time.unwrap_or_default())
         });
         self.running = timed.collect();
         self.remember_writes(core);
@@ -121,16 +160,13 @@ impl CallTimer {
                 self.longest(Wait::LogFlush).max(log.last_flush_time()),
             ));
         }
-        let may_wait_for_write = core.machine.store().writes_may_block_reads()
-            && self
-                .running
-                .keys()
-                .any(|(wait, _)| *wait == Wait::EngineWrite);
-        self.running.keys().find_map(|&(wait, _)| {
+        let may_wait_for_write = self.reads_may_wait_for_write(core);
+        self.running.iter().find_map(|(&(wait, _), call)| {
             let time = self.longest(wait);
             if wait == Wait::EngineRead && may_wait_for_write {
                 // The write holds up apply, as it does when the table is full.
-                let hangs = time >= limit(Wait::Room) && !core.machine.awaits_large_checkpoint();
+                let hangs = call.unexplained >= limit(Wait::Room)
+                    && !core.machine.awaits_large_checkpoint();
                 return hangs.then_some((wait, time));
             }
             let extra_ms = match wait {
@@ -138,8 +174,14 @@ impl CallTimer {
                 Wait::Rewrite => core.disk.budget().engine / REWRITE_BYTES_PER_MS,
                 _ => 0,
             };
-            (time >= limit(wait) + Duration::from_millis(extra_ms)).then_some((wait, time))
+            let hangs = call.unexplained >= limit(wait) + Duration::from_millis(extra_ms);
+            hangs.then_some((wait, time))
         })
+    }
+
+    fn reads_may_wait_for_write(&self, core: &Core) -> bool {
+        let mut waits = self.running.keys().map(|(wait, _)| *wait);
+        core.machine.store().writes_may_block_reads() && waits.any(|wait| wait == Wait::EngineWrite)
     }
 
     fn running_write(&self) -> Duration {
@@ -166,7 +208,7 @@ impl CallTimer {
 
     fn longest(&self, wait: Wait) -> Duration {
         let times = self.running.range((wait, 0)..=(wait, u64::MAX));
-        times.map(|(_, time)| *time).max().unwrap_or_default()
+        times.map(|(_, time)| time.total).max().unwrap_or_default()
     }
 
     pub(super) fn waits(&self, core: &Core) -> Waits {
@@ -188,7 +230,7 @@ impl CallTimer {
 }
 
 /// `before` has the calls of the last sample.
-fn engine_calls(core: &Core, before: &BTreeMap<(Wait, u64), Duration>) -> Vec<(Wait, u64)> {
+fn engine_calls(core: &Core, before: &BTreeMap<(Wait, u64), CallTime>) -> Vec<(Wait, u64)> {
     // Other calls may have to wait for a rewrite. That is a fault only where it stops the cluster.
     let is_rewriting = core.is_rewriting();
     let room_wait = (Wait::Room, core.machine.progress().current().index);
@@ -210,4 +252,35 @@ fn engine_calls(core: &Core, before: &BTreeMap<(Wait, u64), Duration>) -> Vec<(W
     let room = lacks_room.then_some(room_wait);
     let counts = |(wait, _): &(Wait, u64)| *wait == Wait::Rewrite || !is_rewriting || stops_others;
     calls.chain(room).filter(counts).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The unexplained seconds of a wait that has lasted 100 s, with a sample in each second.
+    fn unexplained_s(wait: Wait, pieces_per_second: u64) -> u64 {
+        let mut time = CallTime::default();
+        for _ in 0..100 {
+            time = time.advanced(wait, Duration::from_secs(1), pieces_per_second);
+        }
+        assert_eq!(time.total.as_secs(), 100);
+        time.unexplained.as_secs()
+    }
+
+    #[test]
+    fn writeback_explains_a_wait_for_the_engine_unless_it_crawls() {
+        assert_eq!(unexplained_s(Wait::Room, 200), 0);
+        assert_eq!(unexplained_s(Wait::EngineWrite, 5), 0);
+        assert_eq!(unexplained_s(Wait::Room, 1), 80);
+        assert_eq!(unexplained_s(Wait::Room, 0), 100);
+        assert_eq!(unexplained_s(Wait::LogFlush, 200), 100);
+    }
+
+    #[test]
+    fn earlier_progress_does_not_delay_the_finding_of_a_hang() {
+        let second = Duration::from_secs(1);
+        let time = CallTime::default().advanced(Wait::Room, second, 10_000);
+        assert_eq!(time.advanced(Wait::Room, second, 0).unexplained, second);
+    }
 }

@@ -7,12 +7,16 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::window::DelayWindow;
+use crate::env::disk_share;
 use crate::node::core::{Core, Leadership};
 use crate::node::judge::report::{Delay, Delays, Upkeep};
 use crate::raft::large::extra_commit_time;
 
 /// A checkpoint of more bytes may slow the log's syncs on any member.
 const LARGE_CHECKPOINT_BYTES: usize = 8 << 20;
+
+/// A large file explains slow syncs for this long after its last piece. They stay in the median so long.
+const LARGE_FILE_MEMORY: Duration = Duration::from_secs(2);
 
 /// Uncommitted entries get the time that they take at this rate.
 const COMMIT_BYTES_PER_MS: usize = 4 << 10;
@@ -30,7 +34,7 @@ pub(super) struct ProgressMeter {
     /// The term that this node leads, and since when it has had a quorum.
     leading: Option<(u64, Instant)>,
     leaderless: Duration,
-    upkeep: Option<Upkeep>,
+    is_in_large_checkpoint: bool,
 }
 
 impl ProgressMeter {
@@ -64,12 +68,12 @@ impl ProgressMeter {
             commit: self.leading.map_or(Delay::default(), |_| commit),
             apply: self.apply.record(apply, elapsed),
         };
-        self.upkeep = self.running_upkeep(core);
+        let upkeep = self.running_upkeep(core);
         core.board.update(|progress| {
             progress.delays = delays;
             progress.uncommitted_ms = uncommitted.as_millis() as u64;
             progress.leaderless_ms = self.leaderless.as_millis() as u64;
-            progress.upkeep = self.upkeep;
+            progress.upkeep = upkeep;
         });
     }
 
@@ -94,13 +98,14 @@ impl ProgressMeter {
             .saturating_sub(Duration::from_millis(allowed_ms as u64))
     }
 
-    fn running_upkeep(&self, core: &Core) -> Option<Upkeep> {
+    fn running_upkeep(&mut self, core: &Core) -> Option<Upkeep> {
         if core.is_rewriting() {
             return Some(Upkeep::Rewrite);
         }
-        let is_large = core.machine.flusher().is_checkpointing()
-            && (self.upkeep.is_some()
+        self.is_in_large_checkpoint = core.machine.flusher().is_checkpointing()
+            && (self.is_in_large_checkpoint
                 || core.machine.store().waiting().bytes > LARGE_CHECKPOINT_BYTES);
-        is_large.then_some(Upkeep::LargeCheckpoint)
+        let has_large_file = disk_share::had_bulk_piece_within(LARGE_FILE_MEMORY);
+        (self.is_in_large_checkpoint || has_large_file).then_some(Upkeep::BulkWrite)
     }
 }

@@ -9,9 +9,10 @@ use codeq::{Decode as _, OffsetReader};
 use raft_log::{RaftLogAction, RaftLogRecord, WALRecord};
 
 use super::chunk::{check_append, check_commit, check_truncate, check_vote, chunks, purge};
+use super::flush_mark::{FlushMark, MAGIC, MARK_BYTES};
 use super::journal::JournalState;
-use super::preallocation::{FileEnd, end_of, holds_a_record, without_zeros};
 use super::record::{Body, OutlineTypes, RecordTypes};
+use super::torn::{FileEnd, end_of, without_zeros};
 use crate::raft::types::{LogId, Vote};
 
 /// The read size, small enough to stay in the CPU cache.
@@ -68,6 +69,8 @@ pub(super) struct Span {
     pub(super) valid: u64,
     /// The log's last entry after those records.
     pub(super) last: Option<LogId>,
+    /// The salt of its flush marks, if its first record has one.
+    pub(super) salt: Option<u64>,
 }
 
 /// Gets each valid record, with its length and its file up to that record. An error marks the
@@ -178,6 +181,7 @@ impl Checked {
             start,
             valid: 0,
             last: None,
+            salt: None,
         };
         if self.end == End::Whole {
             let before = self.files.last();
@@ -214,10 +218,13 @@ impl Checked {
     ) -> io::Result<End> {
         let mut input = OffsetReader::new(BufReader::with_capacity(READ_BYTES, &mut *file));
         while span.valid < len {
-            let Ok(change) = decode::<T>(&mut input) else {
+            let Ok((mark, change)) = decode_marked::<T>(&mut input) else {
                 drop(input);
                 return self.unreadable(span, file, newest);
             };
+            if mark.is_some_and(|mark| !span.take_mark(mark)) {
+                return Ok(span.damaged("a record belongs to another place".to_owned()));
+            }
             let bytes = input.offset() as u64 - span.valid;
             if let Err(reason) = self.take(span, bytes, change, visit) {
                 return Ok(span.damaged(reason));
@@ -293,13 +300,11 @@ impl Checked {
         if !newest {
             return Ok(span.damaged(error.to_string()));
         }
-        match end_of(&bytes, at, bytes.len() - rest.len(), &error) {
+        match end_of(span, &bytes, bytes.len() - rest.len(), &error) {
             FileEnd::Zeros => return Ok(End::Whole),
-            FileEnd::Unfinished => {}
-            FileEnd::Damaged if holds_a_record(&bytes[at + 1..]) => {
-                return Ok(span.damaged(error.to_string()));
-            }
-            FileEnd::Damaged => self.doubt = Some(error.to_string()),
+            FileEnd::Damaged => return Ok(span.damaged(error.to_string())),
+            FileEnd::Doubtful => self.doubt = Some(error.to_string()),
+            FileEnd::Torn => {}
         }
         Ok(End::Torn {
             file: span.path.clone(),
@@ -310,6 +315,14 @@ impl Checked {
 }
 
 impl Span {
+    /// Whether `mark` may follow the valid records. The first record's mark sets the salt.
+    fn take_mark(&mut self, mark: FlushMark) -> bool {
+        if self.valid == 0 {
+            self.salt = Some(mark.salt);
+        }
+        self.salt == Some(mark.salt) && mark.offset == self.start + self.valid
+    }
+
     fn damaged(&self, reason: String) -> End {
         End::Damaged {
             file: self.path.clone(),
@@ -333,6 +346,22 @@ fn missing(present: Option<LogId>, last: LogId) -> String {
 
 /// Reads one record.
 pub(super) fn decode<T: RecordTypes>(input: impl Read) -> io::Result<Change> {
+    decode_marked::<T>(input).map(|(_, change)| change)
+}
+
+/// Reads one record with its flush mark, which counts as a part of it.
+fn decode_marked<T: RecordTypes>(mut input: impl Read) -> io::Result<(Option<FlushMark>, Change)> {
+    let mut bytes = [0; MARK_BYTES];
+    let (first, rest) = bytes.split_at_mut(MAGIC.len());
+    input.read_exact(first)?;
+    if *first != MAGIC {
+        return Ok((None, decode_plain::<T>((&*first).chain(input))?));
+    }
+    input.read_exact(rest)?;
+    Ok((Some(FlushMark::decode(&bytes)?), decode_plain::<T>(input)?))
+}
+
+fn decode_plain<T: RecordTypes>(input: impl Read) -> io::Result<Change> {
     Ok(match RaftLogRecord::<T>::decode(input)? {
         WALRecord::Action(RaftLogAction::SaveVote(vote)) => Change::Vote(vote.0),
         WALRecord::Action(RaftLogAction::Append(id, body)) => Change::Append(id.0, T::body(body)),

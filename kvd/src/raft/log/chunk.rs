@@ -11,6 +11,7 @@ use raft_log::chunked_wal::Config;
 use raft_log::{ChunkId, RaftLogAction, RaftLogRecord, RaftWalTypes, WalTypes};
 
 use super::check::{Change, End, Span, check};
+use super::flush_mark::new_salt;
 use super::journal::JournalState;
 use super::record::{Body, Id, LogTypes, Nothing, OutlineTypes, StoredVote};
 use crate::fs::sync_dir;
@@ -62,6 +63,8 @@ pub(super) struct Chunk {
 /// A chunk's file. The flush of its first records creates it.
 pub(super) struct ChunkFile {
     pub(super) path: PathBuf,
+    /// The salt of its flush marks; `None` in format 1.
+    pub(super) salt: Option<u64>,
     handle: OnceLock<Arc<File>>,
 }
 
@@ -116,9 +119,10 @@ impl Cache {
 
 impl Chunk {
     /// An empty chunk, whose file does not exist yet.
-    pub(super) fn new(dir: &Path, start: u64) -> Self {
+    pub(super) fn new(dir: &Path, start: u64, has_marks: bool) -> Self {
         let file = ChunkFile {
             path: dir.join(Config::chunk_file_name(ChunkId(start))),
+            salt: has_marks.then(new_salt),
             handle: OnceLock::new(),
         };
         Chunk {
@@ -127,6 +131,10 @@ impl Chunk {
             file: Arc::new(file),
             last: None,
         }
+    }
+
+    pub(super) fn has_marks(&self) -> bool {
+        self.file.salt.is_some()
     }
 }
 
@@ -211,6 +219,7 @@ impl Opened {
                 end: span.start + span.valid,
                 file: Arc::new(ChunkFile {
                     path: span.path,
+                    salt: span.salt,
                     handle: Arc::new(file).into(),
                 }),
                 last: span.last,

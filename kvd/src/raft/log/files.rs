@@ -1,4 +1,4 @@
-//! A journal in files, in the format of the `raft-log` crate (docs/internals/log-format.md).
+//! A journal in files, with the records of the `raft-log` crate (docs/internals/log-format.md).
 //!
 //! Records are buffered until a flush, which writes and syncs them on the caller's thread or on a
 //! dedicated one. The crate's own writer is not used, since its two thread wake-ups cost more than
@@ -19,11 +19,13 @@ use super::chunk::{
     Action, Cache, CachedBody, Chunk, ChunkFile, Opened, Record, Slot, check_append, check_commit,
     check_truncate, check_vote, checkpoint_of, damaged, purge, refused,
 };
+use super::flush_mark::{FlushMark, MAGIC, MARK_BYTES};
+use super::format::Identity;
 use super::journal::{Flushed, Journal, JournalState, LargeEntry, SyncJob, Visit};
 use super::pending::PendingRecords;
 use super::record::{Body, Id, LogTypes, StoredVote};
 use super::removal::{PurgedFile, Remover};
-use super::writer::{Rotation, Writer};
+use super::writer::{FlushStep, Writer};
 use crate::raft::codec::Payload;
 use crate::raft::large::LARGE_ENTRY_BYTES;
 use crate::raft::types::{LogId, Proposal, Vote};
@@ -38,6 +40,8 @@ const PURGED_BYTES_MAX: u64 = 2 << 20;
 /// A journal in files.
 pub struct FileJournal {
     dir: PathBuf,
+    /// The directory with its `FORMAT` file, and the identity in that.
+    owner: Option<(PathBuf, Identity)>,
     state: JournalState,
     /// The live entries, contiguous and in index order.
     entries: VecDeque<Slot>,
@@ -45,10 +49,12 @@ pub struct FileJournal {
     /// Closed chunks, oldest first.
     closed: VecDeque<Chunk>,
     open: Chunk,
-    /// The chunks that were closed since the last flush began.
-    rotations: Vec<Rotation>,
-    /// The open chunk's records since then.
+    /// What the next flush does before it writes `pending`.
+    steps: Vec<FlushStep>,
+    /// The open chunk's records after those steps.
     pending: PendingRecords,
+    /// Their offset in the log, unless there are none.
+    pending_start: u64,
     /// Chunks to delete once their purge record is durable.
     removable: Vec<Arc<ChunkFile>>,
     flusher: Flusher,
@@ -124,7 +130,7 @@ impl FileJournal {
             Some(open) => (open, false),
             None => {
                 let start = closed.back().map_or(0, |chunk| chunk.end);
-                let open = Chunk::new(dir, start);
+                let open = Chunk::new(dir, start, closed.back().is_some_and(Chunk::has_marks));
                 open.file.create(dir)?;
                 (open, true)
             }
@@ -132,13 +138,15 @@ impl FileJournal {
         let writer = Arc::new(Writer::new(dir.to_owned(), &open)?);
         let mut journal = FileJournal {
             dir: dir.to_owned(),
+            owner: None,
             state,
             entries,
             cache: Cache::default(),
             closed,
             open,
-            rotations: Vec::new(),
+            steps: Vec::new(),
             pending: PendingRecords::default(),
+            pending_start: 0,
             removable: Vec::new(),
             writer,
             flusher: Flusher::start()?,
@@ -155,39 +163,67 @@ impl FileJournal {
         Ok(journal)
     }
 
+    /// Lets the journal raise the version in the `FORMAT` file of `dir`.
+    pub(super) fn owned_by(mut self, dir: &Path, identity: Identity) -> Self {
+        self.owner = Some((dir.to_owned(), identity));
+        self
+    }
+
     /// Appends a record to the open chunk and returns its offset and length.
     fn put(&mut self, record: &Record) -> io::Result<(u64, u32)> {
-        let at = self.open.end;
+        self.put_with(|pending| record.encode(&mut pending.encoded))
+    }
+
+    /// Appends the record that `push` adds, after its mark if the chunk has marks. `push` returns the
+    /// record's length. The result is the offset and the length of both.
+    fn put_with(
+        &mut self,
+        push: impl FnOnce(&mut PendingRecords) -> io::Result<usize>,
+    ) -> io::Result<(u64, u32)> {
+        let offset = self.open.end;
         let before = self.pending.encoded.len();
-        let len = match record.encode(&mut self.pending.encoded) {
-            Ok(len) => len,
-            Err(error) => {
-                self.pending.encoded.truncate(before);
-                return Err(error);
-            }
-        };
+        if self.pending.is_empty() {
+            self.pending_start = offset;
+        }
+        if let Some(salt) = self.open.file.salt {
+            let earlier_bytes = u32::try_from(offset - self.pending_start);
+            let mark = FlushMark {
+                salt,
+                offset,
+                earlier_bytes: earlier_bytes.expect("a flush ends with its chunk"),
+            };
+            self.pending.encoded.extend(mark.encode());
+        }
+        let mark_len = self.pending.encoded.len() - before;
+        let record_len =
+            push(&mut self.pending).inspect_err(|_| self.pending.encoded.truncate(before))?;
+        let len = mark_len + record_len;
         self.open.end += len as u64;
-        Ok((at, len as u32))
+        Ok((offset, len as u32))
     }
 
     /// Starts a chunk with the log's metadata.
     fn checkpoint(&mut self) -> io::Result<()> {
         let state = checkpoint_of(&self.state)?;
-        self.put(&Record::Checkpoint(state)).map(drop)
+        self.put(&Record::Checkpoint(state))?;
+        if self.open.has_marks() {
+            let header = std::mem::take(&mut self.pending);
+            self.steps.push(FlushStep::Header(header));
+        }
+        Ok(())
     }
 
     /// Starts a new chunk when the current one is full.
     fn rotate(&mut self) -> io::Result<()> {
-        self.rotate_at(CHUNK_BYTES)
-    }
-
-    fn rotate_at(&mut self, bytes_min: u64) -> io::Result<()> {
-        let bytes = self.open.end - self.open.start;
-        if bytes < bytes_min {
+        if self.open.end - self.open.start < CHUNK_BYTES {
             return Ok(());
         }
-        let next = Chunk::new(&self.dir, self.open.end);
-        self.rotations.push(Rotation {
+        self.start_chunk(self.open.has_marks())
+    }
+
+    fn start_chunk(&mut self, has_marks: bool) -> io::Result<()> {
+        let next = Chunk::new(&self.dir, self.open.end, has_marks);
+        self.steps.push(FlushStep::Rotation {
             records: std::mem::take(&mut self.pending),
             next: next.file.clone(),
         });
@@ -201,12 +237,12 @@ impl FileJournal {
     /// Takes the buffered records, for a job that makes them durable.
     fn sync_job(&mut self) -> SyncJob {
         let writer = self.writer.clone();
-        let rotations = std::mem::take(&mut self.rotations);
+        let steps = std::mem::take(&mut self.steps);
         let records = std::mem::replace(&mut self.pending, writer.buffer());
         let removable = std::mem::take(&mut self.removable);
         let removals = self.remover.removals().clone();
         Box::new(move || {
-            writer.flush(rotations, records)?;
+            writer.flush(steps, records)?;
             if !removable.is_empty() {
                 let purged = removable.into_iter().map(|file| PurgedFile {
                     path: file.path.clone(),
@@ -251,7 +287,12 @@ impl FileJournal {
         move || {
             let mut bytes = vec![0; len as usize];
             file.read_exact_at(&mut bytes, offset)?;
-            match Record::decode(&bytes[..])? {
+            let mark_len = if bytes.starts_with(&MAGIC) {
+                MARK_BYTES
+            } else {
+                0
+            };
+            match Record::decode(&bytes[mark_len..])? {
                 Record::Action(Action::Append(found, body)) if found.0 == id => Ok(body),
                 _ => Err(damaged(format!(
                     "entry {} is not at its recorded offset",
@@ -289,15 +330,23 @@ impl Journal for FileJournal {
 
     fn append_large(&mut self, id: LogId, proposal: Proposal) -> io::Result<()> {
         check_append(&self.state, id).map_err(refused)?;
-        let at = self.open.end;
-        let len = self.pending.push_large(id, proposal.bytes.clone())?;
-        self.open.end += len as u64;
-        self.add_slot(
-            id,
-            at,
-            len as u32,
-            CachedBody::Large(Proposal::new(proposal.bytes)),
-        )
+        let (at, len) = self.put_with(|pending| pending.push_large(id, proposal.bytes.clone()))?;
+        let body = CachedBody::Large(Proposal::new(proposal.bytes));
+        self.add_slot(id, at, len, body)
+    }
+
+    fn can_mark_flushes(&self) -> bool {
+        !self.open.has_marks()
+    }
+
+    fn mark_flushes(&mut self) -> io::Result<()> {
+        if !self.can_mark_flushes() {
+            return Ok(());
+        }
+        if let Some((dir, identity)) = self.owner.clone() {
+            self.steps.push(FlushStep::AllowMarks(dir, identity));
+        }
+        self.start_chunk(true)
     }
 
     fn next_large(&self, from: u64, to: u64, bytes_max: usize) -> Option<LargeEntry> {
@@ -354,9 +403,10 @@ impl Journal for FileJournal {
         purge(&mut self.state, upto);
         self.retire();
         let purged_end = self.entries.front().map_or(self.open.end, |slot| slot.at);
-        match purged_end >= self.open.start + PURGED_BYTES_MAX {
-            true => self.rotate_at(0),
-            false => self.rotate(),
+        if purged_end >= self.open.start + PURGED_BYTES_MAX {
+            self.start_chunk(self.open.has_marks())
+        } else {
+            self.rotate()
         }
     }
 
@@ -382,7 +432,7 @@ impl Journal for FileJournal {
     fn write_out(&mut self, bytes_max: usize) -> io::Result<Option<SyncJob>> {
         if self.pending.encoded.len() > bytes_max
             || self.pending.has_large()
-            || !self.rotations.is_empty()
+            || !self.steps.is_empty()
         {
             return Ok(None);
         }

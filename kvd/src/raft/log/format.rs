@@ -10,7 +10,10 @@ use crate::fs::{replace_file, unfinished};
 use crate::raft::types::NodeId;
 
 const MAGIC: &str = "kvd-raft-log";
-const VERSION: u32 = 1;
+const FIRST_VERSION: u32 = 1;
+
+/// Chunks may have flush marks. Earlier releases would take those for damage.
+const MARKED_VERSION: u32 = 2;
 
 /// The file's name.
 pub(super) const FORMAT: &str = "FORMAT";
@@ -94,12 +97,18 @@ impl Format {
     fn of(identity: Identity) -> Self {
         Format {
             magic: MAGIC.to_owned(),
-            version: VERSION,
+            version: FIRST_VERSION,
             records: "raft-log 0.4".to_owned(),
             cluster: format!("{:032x}", identity.cluster),
             group: identity.group,
             node: format!("{:016x}", identity.node),
         }
+    }
+
+    fn write(&self, dir: &Path) -> io::Result<()> {
+        let mut text = serde_json::to_vec_pretty(self).expect("plain data serialises");
+        text.push(b'\n');
+        replace_file(&dir.join(FORMAT), &text)
     }
 }
 
@@ -117,17 +126,21 @@ pub(super) enum Found {
 pub(super) fn check(dir: &Path, identity: Identity) -> Result<(), OpenError> {
     match read(dir, identity)? {
         Found::Own => Ok(()),
-        Found::Nothing => {
-            let format = Format::of(identity);
-            let mut text = serde_json::to_vec_pretty(&format).expect("plain data serialises");
-            text.push(b'\n');
-            replace_file(&dir.join(FORMAT), &text).map_err(OpenError::io(dir))
-        }
+        Found::Nothing => Format::of(identity).write(dir).map_err(OpenError::io(dir)),
         Found::Unreadable(reason) => Err(OpenError::Foreign {
             dir: dir.to_owned(),
             reason,
         }),
     }
+}
+
+/// Records that the log in `dir` may have flush marks from now on.
+pub(super) fn allow_marks(dir: &Path, identity: Identity) -> io::Result<()> {
+    let format = Format {
+        version: MARKED_VERSION,
+        ..Format::of(identity)
+    };
+    format.write(dir)
 }
 
 /// Reads the `FORMAT` file, and refuses another node's log or an unknown format.
@@ -138,7 +151,10 @@ pub(super) fn read(dir: &Path, identity: Identity) -> Result<Found, OpenError> {
         reason,
     };
     let path = dir.join(FORMAT);
-    let wanted = Format::of(identity);
+    let wanted = Format {
+        version: MARKED_VERSION,
+        ..Format::of(identity)
+    };
     let bytes = match std::fs::read(&path) {
         Ok(bytes) => bytes,
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
@@ -162,7 +178,8 @@ pub(super) fn read(dir: &Path, identity: Identity) -> Result<Found, OpenError> {
     if found.magic != wanted.magic {
         return differs("magic", &found.magic, &wanted.magic);
     }
-    if found.version != wanted.version || found.records != wanted.records {
+    if !(FIRST_VERSION..=wanted.version).contains(&found.version) || found.records != wanted.records
+    {
         let text = |format: &Format| format!("{} ({})", format.version, format.records);
         return differs("format", &text(&found), &text(&wanted));
     }
@@ -196,6 +213,21 @@ mod tests {
         check(temp.path(), IDENTITY).unwrap();
         check(temp.path(), IDENTITY).unwrap();
         assert!(!half.exists());
+    }
+
+    #[test]
+    fn both_versions_are_read_and_a_later_one_is_refused() {
+        let temp = tempfile::tempdir().unwrap();
+        check(temp.path(), IDENTITY).unwrap();
+        allow_marks(temp.path(), IDENTITY).unwrap();
+        check(temp.path(), IDENTITY).unwrap();
+        let later = Format {
+            version: MARKED_VERSION + 1,
+            ..Format::of(IDENTITY)
+        };
+        later.write(temp.path()).unwrap();
+        let error = check(temp.path(), IDENTITY).unwrap_err().to_string();
+        assert!(error.contains("format is 3"), "{error}");
     }
 
     #[test]

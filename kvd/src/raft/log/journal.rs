@@ -64,6 +64,18 @@ pub trait Journal: Send + Sync {
         None
     }
 
+    /// Whether [`Self::mark_flushes`] would change the format.
+    #[doc(hidden)]
+    fn can_mark_flushes(&self) -> bool {
+        false
+    }
+
+    /// Continues in a format that releases below feature level 13 cannot read.
+    #[doc(hidden)]
+    fn mark_flushes(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+
     /// Drops the entries after `last`.
     ///
     /// # Errors

@@ -13,6 +13,7 @@ mod check;
 mod chunk;
 mod copy;
 mod files;
+mod flush_mark;
 mod format;
 mod hold;
 mod journal;
@@ -24,6 +25,7 @@ mod removal;
 mod restart;
 mod scan;
 mod store;
+mod torn;
 mod writer;
 
 pub use check::{Change, End};

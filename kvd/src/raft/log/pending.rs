@@ -26,6 +26,10 @@ impl PendingRecords {
         }
     }
 
+    pub(super) fn is_empty(&self) -> bool {
+        self.encoded.is_empty() && self.large.is_empty()
+    }
+
     pub(super) fn has_large(&self) -> bool {
         !self.large.is_empty()
     }

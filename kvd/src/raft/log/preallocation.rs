@@ -1,68 +1,80 @@
 //! Preallocation of the open chunk with zeros.
 //!
-//! Syncing a file that has grown also commits the file system's journal, which doubles the latency.
-//! So records overwrite zeros, and the length changes rarely. Trailing zeros mark the end of the
-//! log ([`end_of`]).
+//! Syncing a file that has grown also commits the file system's journal, which takes three trips to
+//! the disk instead of one. So records overwrite zeros, and the length changes rarely. Trailing zeros
+//! mark the end of the log (see `torn`).
 //!
-//! In return a power loss may persist any subset of a flush's sectors. So only short flushes
-//! overwrite zeros, and an unreadable record counts as a torn write only if its end or one of its
-//! sectors is zero and no record lies beyond the reach of such a flush. etcd also detects torn
-//! writes by zero sectors.
+//! `fallocate` would not do, because the first write to each of its blocks needs the journal too.
+//! Purged chunks are not reused: in one, a torn flush leaves old bytes instead of zeros, and could not
+//! be told from an acknowledged flush with a flipped bit.
 
 use std::fs::File;
 use std::io::{self, BufWriter, Seek as _, SeekFrom, Write};
 use std::os::unix::fs::FileExt as _;
 
-use super::check::next_record;
+use super::files::CHUNK_BYTES;
 
-/// How far ahead the file is filled with zeros.
-const STEP: u64 = 256 << 10;
+/// In a chunk without flush marks, only this limit tells a torn flush from damage. A longer flush
+/// must not overwrite zeros there.
+pub(super) const UNMARKED_BYTES_MAX: usize = 16 << 10;
 
-/// Writes longer than this do not use preallocated zeros.
-const SHORT_MAX: usize = 16 << 10;
+/// Zeros double the bytes that the log writes. For larger flushes, that takes a cloud volume longer
+/// than the journal does.
+const MEAN_BYTES_MAX: u64 = 320 << 10;
 
-/// After a long flush, preallocation resumes once this many short ones have followed.
-const CALM: u32 = 64;
+/// One flush counts at most this much towards the mean, so that a large value is soon forgotten.
+const SAMPLE_BYTES_MAX: u64 = 4 * MEAN_BYTES_MAX;
 
-/// The unit that a disk writes atomically.
-const SECTOR: usize = 512;
+/// The zeros of one step last for this many flushes, within the bounds on its size. The upper bound
+/// limits the delay of the flush that writes them.
+const STEP_FLUSHES: u64 = 256;
+const STEP_BYTES_MIN: u64 = 256 << 10;
+const STEP_BYTES_MAX: u64 = 1 << 20;
+
+/// They last for this many flushes even beyond that bound.
+const STEP_FLUSHES_MIN: u64 = 8;
+
+/// A larger write makes larger pages in the kernel's cache, and each sync then takes more CPU time.
+static ZEROS: [u8; 32 << 10] = [0; _];
+
+/// After zeros had to be given up, preallocation resumes once this many flushes have followed.
+const PAUSE_FLUSHES: u32 = 64;
 
 /// The state of the end of the file being written.
 pub(super) struct Preallocation {
     /// The file's length, including preallocated zeros.
     len: u64,
-    /// Short flushes since the last long one.
-    short: u32,
+    has_marks: bool,
+    /// The moving average of a flush's length.
+    mean_bytes: u64,
+    /// The flushes that are left of a pause.
+    paused_flushes: u32,
 }
 
 impl Preallocation {
     /// The state for a file of this length.
-    pub(super) fn new(len: u64) -> Self {
-        Preallocation { len, short: CALM }
+    pub(super) fn new(len: u64, has_marks: bool) -> Self {
+        Preallocation {
+            len,
+            has_marks,
+            mean_bytes: 0,
+            paused_flushes: 0,
+        }
     }
 
-    /// Resets the state for a new, empty file.
-    pub(super) fn restart(&mut self) {
+    /// Continues in a new, empty file.
+    pub(super) fn restart(&mut self, has_marks: bool) {
         self.len = 0;
+        self.has_marks = has_marks;
     }
 
     /// Writes `bytes` at `at`, the end of the existing records.
     pub(super) fn write(&mut self, file: &File, bytes: &[u8], at: u64) -> io::Result<()> {
-        let end = at + bytes.len() as u64;
-        if bytes.len() > SHORT_MAX {
-            self.short = 0;
-            self.cut(file, at)?;
-        } else {
-            self.short = self.short.saturating_add(1);
+        if bytes.len() > UNMARKED_BYTES_MAX {
+            self.before_long_write(file, at)?;
         }
         file.write_all_at(bytes, at)?;
-        if end > self.len {
-            self.len = end;
-            if self.short >= CALM {
-                self.extend(file)?;
-            }
-        }
-        Ok(())
+        self.after_write(file, at, bytes.len() as u64)
     }
 
     /// Makes a long write at `at` in pieces. `fill` writes them, and returns their length.
@@ -72,14 +84,13 @@ impl Preallocation {
         at: u64,
         fill: impl FnOnce(&mut dyn Write) -> io::Result<usize>,
     ) -> io::Result<usize> {
-        self.short = 0;
-        self.cut(file, at)?;
+        self.before_long_write(file, at)?;
         // Other reads and writes name their offsets, so only this one uses the file's position.
         file.seek(SeekFrom::Start(at))?;
         let mut out = BufWriter::new(file);
         let len = fill(&mut out)?;
         out.flush()?;
-        self.len = at + len as u64;
+        self.after_write(file, at, len as u64)?;
         Ok(len)
     }
 
@@ -102,69 +113,51 @@ impl Preallocation {
         Ok(())
     }
 
-    fn extend(&mut self, file: &File) -> io::Result<()> {
-        match file.write_all_at(&vec![0; STEP as usize], self.len) {
-            Ok(()) => self.len += STEP,
+    fn before_long_write(&mut self, file: &File, at: u64) -> io::Result<()> {
+        if self.has_marks {
+            return Ok(());
+        }
+        self.paused_flushes = PAUSE_FLUSHES + 1;
+        self.cut(file, at)
+    }
+
+    /// Adds zeros if a write of `bytes` at `at` has grown the file.
+    fn after_write(&mut self, file: &File, at: u64, bytes: u64) -> io::Result<()> {
+        self.mean_bytes = (7 * self.mean_bytes + bytes.min(SAMPLE_BYTES_MAX)) / 8;
+        self.paused_flushes = self.paused_flushes.saturating_sub(1);
+        if at + bytes <= self.len {
+            return Ok(());
+        }
+        self.len = at + bytes;
+        if self.paused_flushes > 0 || self.mean_bytes > MEAN_BYTES_MAX || self.len >= CHUNK_BYTES {
+            return Ok(());
+        }
+        let step = if self.has_marks {
+            let bounded = (STEP_FLUSHES * self.mean_bytes).clamp(STEP_BYTES_MIN, STEP_BYTES_MAX);
+            bounded.max(STEP_FLUSHES_MIN * self.mean_bytes)
+        } else {
+            // The next long flush wastes them.
+            STEP_BYTES_MIN
+        };
+        match self.fill(file, CHUNK_BYTES.min(self.len + step)) {
             // Records need less space, and their own write fails if they do not fit.
             Err(error) if error.kind() == io::ErrorKind::StorageFull => {
                 self.len = file.metadata()?.len();
-                self.short = 0;
+                self.paused_flushes = PAUSE_FLUSHES;
+                Ok(())
             }
-            Err(error) => return Err(error),
+            filled => filled,
+        }
+    }
+
+    fn fill(&mut self, file: &File, end: u64) -> io::Result<()> {
+        while self.len < end {
+            let zeros = &ZEROS[self.len as usize % ZEROS.len()..];
+            file.write_all_at(zeros, self.len)?;
+            self.len += zeros.len() as u64;
         }
         Ok(())
     }
-}
-
-/// The classification of an unreadable record in the log's last file.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum FileEnd {
-    /// Nothing but zeros follows.
-    Zeros,
-    /// A torn, unacknowledged flush.
-    Unfinished,
-    /// Data that was once written is missing.
-    Damaged,
-}
-
-/// Classifies the last chunk, `bytes`, whose record at `at` failed with `error` at offset `read`.
-pub(super) fn end_of(bytes: &[u8], at: usize, read: usize, error: &io::Error) -> FileEnd {
-    let follow = without_zeros(&bytes[at..]).len();
-    if follow == 0 {
-        return FileEnd::Zeros;
-    }
-    if error.kind() == io::ErrorKind::UnexpectedEof {
-        return FileEnd::Unfinished;
-    }
-    // Nothing follows the record, and its end is missing.
-    if at + follow < read {
-        return FileEnd::Unfinished;
-    }
-    if follow > SHORT_MAX && holds_a_record(&bytes[at + 1..]) {
-        return FileEnd::Damaged;
-    }
-    // The zeros must extend to the end of the sector, which shows that nothing was written after
-    // them.
-    let mut from = at;
-    while from < read.max(at + 1) {
-        let to = ((from / SECTOR + 1) * SECTOR).min(bytes.len());
-        if bytes[from..to].iter().all(|byte| *byte == 0) {
-            return FileEnd::Unfinished;
-        }
-        from = to;
-    }
-    FileEnd::Damaged
-}
-
-/// Whether a whole record begins anywhere in `bytes`.
-pub(super) fn holds_a_record(bytes: &[u8]) -> bool {
-    next_record(bytes).is_some()
-}
-
-/// The data before the trailing zeros.
-pub(super) fn without_zeros(bytes: &[u8]) -> &[u8] {
-    let end = bytes.iter().rposition(|byte| *byte != 0);
-    &bytes[..end.map_or(0, |last| last + 1)]
 }
 
 #[cfg(test)]

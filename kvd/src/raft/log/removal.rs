@@ -3,6 +3,7 @@
 use std::collections::VecDeque;
 use std::fs::{self, File};
 use std::io;
+use std::os::unix::fs::MetadataExt as _;
 use std::path::PathBuf;
 use std::sync::{Arc, Condvar, Mutex};
 use std::thread::JoinHandle;
@@ -100,7 +101,10 @@ impl Removals {
             path.parent().map_or(Ok(()), sync_dir)?;
         }
         for PurgedFile { file, .. } in files {
-            shrink(&file, || self.pause())?;
+            // A file with another hard link is still in use as a copy.
+            if file.metadata()?.nlink() == 0 {
+                shrink(&file, || self.pause())?;
+            }
         }
         Ok(())
     }
@@ -170,6 +174,18 @@ mod tests {
         }
         late.add(vec![purged(&dir, "late", 1)]);
         assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 1);
+    }
+
+    #[test]
+    fn a_hard_linked_copy_of_a_purged_file_keeps_its_contents() {
+        let dir = tempfile::tempdir().unwrap();
+        let chunk = purged(&dir, "chunk", MIB);
+        let copy = dir.path().join("copy");
+        fs::hard_link(&chunk.path, &copy).unwrap();
+        let remover = Remover::start().unwrap();
+        remover.removals().add(vec![chunk]);
+        drop(remover);
+        assert_eq!(fs::metadata(copy).unwrap().len(), MIB);
     }
 
     #[test]

@@ -1,6 +1,7 @@
 //! openraft's log storage over a journal.
 
 mod activity;
+mod format_upgrade;
 mod group_commit;
 mod large_reads;
 mod stream;
@@ -152,6 +153,7 @@ impl LogStore {
         // A synced record is worth nothing in a folder whose own name a power loss takes away.
         sync_dir(dir).map_err(io_error)?;
         let journal = FileJournal::open(&chunks).map_err(|error| OpenError::of(dir, error))?;
+        let journal = journal.owned_by(dir, identity);
         Ok(Self::over(Box::new(journal), on_fatal))
     }
 

@@ -11,16 +11,26 @@ use kvd_core::crash_point;
 use kvd_core::lock::Locked as _;
 
 use super::chunk::{Chunk, ChunkFile};
+use super::format::{self, Identity};
 use super::pending::PendingRecords;
 use super::preallocation::Preallocation;
+use crate::env::{self, disk_share};
 
 /// The buffer capacity that is kept between flushes.
 const BUFFER_BYTES_KEPT: usize = 1 << 20;
 
-/// The last records of a chunk, and the file that follows it.
-pub(super) struct Rotation {
-    pub(super) records: PendingRecords,
-    pub(super) next: Arc<ChunkFile>,
+/// A part of a flush that must be durable before the next part is written.
+pub(super) enum FlushStep {
+    /// The last records of a chunk, and the file that follows it.
+    Rotation {
+        records: PendingRecords,
+        next: Arc<ChunkFile>,
+    },
+    /// The first record of a chunk with flush marks. A reader needs its salt to tell whether a later
+    /// flush is torn.
+    Header(PendingRecords),
+    /// Raises the version in the `FORMAT` file of this directory.
+    AllowMarks(PathBuf, Identity),
 }
 
 /// Appends records to the chunk files.
@@ -46,7 +56,7 @@ impl Writer {
         let file = open.file.handle().clone();
         let tail = Tail {
             end: open.end - open.start,
-            preallocation: Preallocation::new(file.metadata()?.len()),
+            preallocation: Preallocation::new(file.metadata()?.len(), open.has_marks()),
             file,
         };
         Ok(Writer {
@@ -67,39 +77,55 @@ impl Writer {
         PendingRecords::in_buffer(std::mem::take(&mut self.spare.locked()))
     }
 
-    /// Completes the `rotations`, appends `records`, and syncs.
-    pub(super) fn flush(
-        &self,
-        rotations: Vec<Rotation>,
-        records: PendingRecords,
-    ) -> io::Result<()> {
+    /// Completes the `steps`, appends `records`, and syncs.
+    pub(super) fn flush(&self, steps: Vec<FlushStep>, records: PendingRecords) -> io::Result<()> {
         let mut slot = self.tail.locked();
         let mut tail = slot
             .take()
             .ok_or_else(|| io::Error::other("an earlier flush failed"))?;
-        for Rotation { records, next } in rotations {
-            // A chunk after an incomplete one would look like corruption.
-            self.write(&mut tail, &records)?;
-            tail.preallocation.cut(&tail.file, tail.end)?;
-            tail.file.sync_data()?;
-            next.create(&self.dir)?;
-            tail.file = next.handle().clone();
-            tail.end = 0;
-            tail.preallocation.restart();
-            crash_point!("log_chunk_closed");
+        for step in steps {
+            self.complete(&mut tail, step)?;
         }
-        if records.encoded.is_empty() && !records.has_large() {
+        if records.is_empty() {
             // Such a flush measures the disk.
             tail.preallocation.touch(&tail.file, tail.end)?;
+            tail.file.sync_data()?;
+        } else {
+            self.write(&mut tail, &records)?;
+            let began = env::stopwatch();
+            tail.file.sync_data()?;
+            disk_share::note_log_sync(env::stopwatch().saturating_sub(began));
         }
-        self.write(&mut tail, &records)?;
-        tail.file.sync_data()?;
         *slot = Some(tail);
         let mut buffer = records.encoded;
         buffer.clear();
         buffer.shrink_to(BUFFER_BYTES_KEPT);
         *self.spare.locked() = buffer;
         Ok(())
+    }
+
+    fn complete(&self, tail: &mut Tail, step: FlushStep) -> io::Result<()> {
+        match step {
+            FlushStep::Rotation { records, next } => {
+                // A chunk after an incomplete one would look like corruption.
+                self.write(tail, &records)?;
+                tail.preallocation.cut(&tail.file, tail.end)?;
+                tail.file.sync_data()?;
+                next.create(&self.dir)?;
+                tail.file = next.handle().clone();
+                tail.end = 0;
+                tail.preallocation.restart(next.salt.is_some());
+                crash_point!("log_chunk_closed");
+                Ok(())
+            }
+            FlushStep::Header(records) => {
+                self.write(tail, &records)?;
+                tail.file.sync_data()?;
+                crash_point!("log_header_synced");
+                Ok(())
+            }
+            FlushStep::AllowMarks(dir, identity) => format::allow_marks(&dir, identity),
+        }
     }
 
     fn write(&self, tail: &mut Tail, records: &PendingRecords) -> io::Result<()> {

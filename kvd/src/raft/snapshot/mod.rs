@@ -11,7 +11,7 @@
 //! the newest complete file.
 
 pub mod spool;
-mod writeback;
+pub(crate) mod writeback;
 
 use std::fs::{File, OpenOptions};
 use std::io::{BufReader, BufWriter, Write};
@@ -25,10 +25,9 @@ use kvd_core::crash_point;
 use kvd_core::keyspace::snapshot;
 use kvd_core::shards::Label;
 use kvd_core::storage::{Mark, ReadView, Store};
-use kvd_plugin_api::write_out;
 
 use self::spool::{SnapshotMeta, SnapshotSink, Spool, SpoolWriter};
-use self::writeback::WritebackFile;
+use self::writeback::{WritebackFile, write_back_all};
 use super::types::LogId;
 use crate::env::NotingProgress;
 use crate::fs::sync_dir;
@@ -145,7 +144,7 @@ impl SnapshotDir {
     fn finish(&self, position: &Position, mut spool: Spool) -> io::Result<Spool> {
         crash_point!("spool_sync_before");
         let file = File::open(&spool.path)?;
-        write_out(&file, 1.0)?;
+        write_back_all(&file)?;
         file.sync_all()?;
         crash_point!("spool_sync_after");
         let term = position.log_id.map_or(0, |id| id.leader_id.term);

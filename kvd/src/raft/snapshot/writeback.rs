@@ -3,49 +3,106 @@
 use std::fs::File;
 use std::io::{self, Write};
 use std::iter;
+use std::ops::Range;
+use std::time::Duration;
 
-use derive_new::new;
 use kvd_plugin_api::{begin_write_out, write_out_pieces};
 
-/// Bytes per writeback request.
-const PIECE: u64 = 1 << 20;
+use crate::env::{self, disk_share};
 
-/// The limit on bytes under writeback.
-const IN_FLIGHT_MAX: u64 = 16 * PIECE;
+/// The bytes under writeback at a time. A default cloud volume needs 4 ms for them.
+const PIECE: u64 = 512 << 10;
+
+/// A longer file may slow the log's syncs for a noticeable time.
+const LARGE_FILE_BYTES: u64 = 8 << 20;
+
+/// A file's backlog grows with its age, since it holds a view or the log meanwhile. After this time it
+/// no longer pauses.
+const URGENT_AFTER: Duration = Duration::from_secs(300);
 
 /// A new file that is written sequentially. Nothing is durable before a sync.
-#[derive(new)]
-pub(super) struct WritebackFile {
+pub(crate) struct WritebackFile {
     file: File,
-    #[new(default)]
     len: u64,
-    /// The offset up to which writeback has started.
-    #[new(default)]
-    out: u64,
+    pace: FilePace,
 }
 
 impl WritebackFile {
+    pub(crate) fn new(file: File) -> Self {
+        WritebackFile {
+            file,
+            len: 0,
+            pace: FilePace::new(),
+        }
+    }
+
     /// This many bytes were written.
     pub(super) fn len(&self) -> u64 {
         self.len
+    }
+
+    /// Waits for the previous piece, and begins the writeback of the one that is now full.
+    fn end_piece(&mut self) -> io::Result<()> {
+        let start = self.len - PIECE;
+        let previous = start.saturating_sub(PIECE)..start;
+        self.pace.write_back(&self.file, previous)?;
+        begin_write_out(&self.file, start..self.len)
     }
 }
 
 impl Write for WritebackFile {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        let written = self.file.write(bytes)?;
+        let room = (PIECE - self.len % PIECE) as usize;
+        let written = self.file.write(&bytes[..bytes.len().min(room)])?;
         self.len += written as u64;
-        if self.len - self.out >= PIECE {
-            begin_write_out(&self.file, self.out..self.len)?;
-            let [from, to] = [self.out, self.len].map(|at| at.saturating_sub(IN_FLIGHT_MAX));
-            write_out_pieces(&self.file, iter::once(from..to), 0.0)?;
-            self.out = self.len;
-            crate::env::note_progress();
+        if written == room {
+            self.end_piece()?;
         }
         Ok(written)
     }
 
     fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+/// Writes back a whole file, so that little is left for its sync.
+pub(super) fn write_back_all(file: &File) -> io::Result<()> {
+    let mut pace = FilePace::new();
+    for start in (0..file.metadata()?.len()).step_by(PIECE as usize) {
+        pace.write_back(file, start..start + PIECE)?;
+    }
+    Ok(())
+}
+
+/// The times of the stopwatch by which one file yields to the log.
+struct FilePace {
+    began: Duration,
+    /// The end of the last pause.
+    resumed: Duration,
+}
+
+impl FilePace {
+    fn new() -> Self {
+        let now = env::stopwatch();
+        FilePace {
+            began: now,
+            resumed: now,
+        }
+    }
+
+    fn write_back(&mut self, file: &File, piece: Range<u64>) -> io::Result<()> {
+        write_out_pieces(file, iter::once(piece.clone()), 0.0)?;
+        env::note_progress();
+        if piece.end > LARGE_FILE_BYTES {
+            disk_share::note_bulk_piece();
+        }
+        let now = env::stopwatch();
+        let backlog = now
+            .saturating_sub(self.began)
+            .div_duration_f64(URGENT_AFTER);
+        disk_share::yield_to_log(now.saturating_sub(self.resumed), backlog);
+        self.resumed = env::stopwatch();
         Ok(())
     }
 }
@@ -60,7 +117,7 @@ mod tests {
     fn writeback_preserves_the_file_contents() {
         let temp = tempfile::tempdir().unwrap();
         let path = temp.path().join("file");
-        let bytes: Vec<u8> = (0..IN_FLIGHT_MAX + 3 * PIECE + 5)
+        let bytes: Vec<u8> = (0..LARGE_FILE_BYTES + 3 * PIECE + 5)
             .map(|n| n as u8)
             .collect();
         let mut file = WritebackFile::new(File::create(&path).unwrap());
@@ -68,7 +125,6 @@ mod tests {
             file.write_all(piece).unwrap();
         }
         assert_eq!(file.len(), bytes.len() as u64);
-        assert!(file.len() - file.out < PIECE);
         assert!(fs::read(&path).unwrap() == bytes);
     }
 }

@@ -6,8 +6,8 @@ use kvd_tests::{Node, shared, until};
 use super::{Point, arm, ends_at};
 
 /// The atomic file replacements of a first start: the node's identity, its addresses, the log's
-/// format, the end of the bootstrap, and the membership flag.
-const FILES: usize = 5;
+/// format and its upgrade, the end of the bootstrap, and the membership flag.
+const FILES: usize = 6;
 
 pub(super) const BEING_BORN: &[Point] = &[
     ("dir_made", 0),
@@ -30,6 +30,8 @@ pub(super) const BEING_BORN: &[Point] = &[
     ("log_append_begun", 0),
     ("log_append_after", 0),
     ("log_append_after", 1),
+    ("log_chunk_closed", 0),
+    ("log_header_synced", 0),
     ("log_vote_before", 0),
     ("log_vote_after", 0),
     ("apply_membership", 0),

@@ -17,9 +17,10 @@ use tokio::time::{Instant, sleep};
 use super::flush_worker::{FlushJob, FlushWorker, Room};
 use super::properties::LastProperties;
 use super::schedule::{BacklogLimit, CheckpointSchedule};
-use super::stalls::{Stalled, Stalls};
-use super::throttle::Throttle;
+use super::stalls::{Stall, Stalled, Stalls};
+use super::throttle::{TARGET_PRESSURE, Throttle};
 use super::write_queue::WriteQueue;
+use crate::env::disk_share::{self, EngineStall};
 use crate::env::{Env, Worker};
 use crate::metrics::status::ColdReplay;
 use crate::raft::apply::position::Position;
@@ -126,13 +127,14 @@ impl Flusher {
         let now = Instant::now();
         let for_backlog = self.throttle.pause(pressure, counters.flushing_bytes, now);
         let for_queue = self.write_queue.pause(&counters, now);
+        disk_share::note_engine_backlog(pressure / TARGET_PRESSURE);
         if let Some(pause) = for_backlog.max(for_queue) {
             let limit = if for_queue > for_backlog {
                 BacklogLimit::ShortWrites
             } else {
                 self.checkpoints.tightest()
             };
-            let _stall = self.stalls.begin(limit);
+            let _stall = self.begin_stall(limit);
             sleep(pause).await;
         }
         Ok(())
@@ -150,10 +152,15 @@ impl Flusher {
                 return Ok(pressure);
             }
             self.wake();
-            let _stall = self.stalls.begin(self.checkpoints.tightest());
+            let _stall = self.begin_stall(self.checkpoints.tightest());
             // `self` keeps the sender alive, so this cannot fail.
             drop(changes.changed().await);
         }
+    }
+
+    /// Accounts for a wait until the result is dropped.
+    fn begin_stall(&self, limit: BacklogLimit) -> (Stall<'_>, EngineStall) {
+        (self.stalls.begin(limit), EngineStall::begin())
     }
 
     /// The time that writes have waited for the engine.

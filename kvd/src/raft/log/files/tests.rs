@@ -124,6 +124,36 @@ fn files_of_the_raft_log_crate_can_be_read_and_extended() {
 }
 
 #[test]
+fn chunks_with_marks_follow_those_without_and_stay_in_use_after_a_start() {
+    let (temp, mut journal) = new_journal();
+    history(&mut journal);
+    journal.mark_flushes().unwrap();
+    journal.mark_flushes().unwrap();
+    for index in 46..=65 {
+        let id = log_id(2, index);
+        if index % 10 == 0 {
+            let proposal = Proposal::new(body(index, LARGE_ENTRY_BYTES).0);
+            journal.append_large(id, proposal).unwrap();
+        } else {
+            journal.append(id, body(index, 1 << 20)).unwrap();
+        }
+        if index % 3 != 0 {
+            sync(&mut journal);
+        }
+    }
+    let (state, held) = (journal.state(), entries(&journal));
+    drop(journal);
+    let opened = Opened::open(temp.path()).unwrap();
+    let have_marks: Vec<_> = opened.chunks.iter().map(Chunk::has_marks).collect();
+    assert_eq!(have_marks, [false, false, true, true]);
+    assert_ne!(opened.chunks[2].file.salt, opened.chunks[3].file.salt);
+    let journal = FileJournal::open(temp.path()).unwrap();
+    assert!(!journal.can_mark_flushes());
+    assert_eq!(journal.state(), state);
+    assert!(entries(&journal) == held);
+}
+
+#[test]
 fn entries_evicted_from_the_cache_are_read_from_disk() {
     let (temp, mut journal) = new_journal();
     for index in 1..=100 {

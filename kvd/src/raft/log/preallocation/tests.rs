@@ -9,6 +9,7 @@ use crate::raft::fixtures::{new_journal, sync};
 use crate::raft::log::chunk::chunks;
 use crate::raft::log::journal::Journal as _;
 use crate::raft::log::record::Body;
+use crate::raft::log::torn::{SECTOR, without_zeros};
 use crate::raft::log::{End, FileJournal, scan};
 use crate::raft::types::log_id;
 
@@ -62,12 +63,12 @@ fn short_flushes_do_not_change_the_file_length() {
     let (temp, mut journal) = new_journal();
     add(&mut journal, 1..=1, 100);
     let long = length(temp.path());
-    assert!(long >= STEP);
+    assert!(long >= STEP_BYTES_MIN);
     for index in 2..=50 {
         add(&mut journal, index..=index, 100);
     }
     assert_eq!(length(temp.path()), long);
-    add(&mut journal, 51..=51, SHORT_MAX);
+    add(&mut journal, 51..=51, UNMARKED_BYTES_MAX);
     assert_eq!(
         length(temp.path()),
         journal.bytes(),
@@ -79,13 +80,34 @@ fn short_flushes_do_not_change_the_file_length() {
         journal.bytes(),
         "preallocation does not resume at once"
     );
-    for index in 53..53 + u64::from(CALM) {
+    for index in 53..53 + u64::from(PAUSE_FLUSHES) {
         add(&mut journal, index..=index, 10);
     }
     assert!(length(temp.path()) > journal.bytes());
     let end = journal.bytes();
     drop(journal);
     assert_eq!(length(temp.path()), end);
+}
+
+/// How many lengths a file with marks has after `flushes` of this size, and the zeros at its end.
+fn growths(flushes: u64, len: usize) -> (usize, u64) {
+    let (temp, mut journal) = new_journal();
+    journal.mark_flushes().unwrap();
+    let mut lengths = Vec::new();
+    for index in 1..=flushes {
+        add(&mut journal, index..=index, len);
+        lengths.push(length(temp.path()));
+    }
+    lengths.dedup();
+    let records = journal.bytes() - chunks(temp.path()).unwrap()[1].0;
+    (lengths.len(), length(temp.path()) - records)
+}
+
+#[test]
+fn flushes_with_marks_rarely_grow_the_file_unless_they_are_very_large() {
+    assert!(growths(100, 20_000).0 <= 3);
+    assert!(growths(40, 250_000).0 <= 7);
+    assert_eq!(growths(10, 1 << 20).1, 0, "a bulk load writes no zeros");
 }
 
 #[test]

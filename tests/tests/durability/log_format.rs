@@ -1,0 +1,91 @@
+//! The log gets flush marks at feature level 13, and no earlier.
+
+use std::fs;
+use std::path::PathBuf;
+
+use kvd::exit;
+use kvd::resp::Reply;
+use kvd_tests::{
+    Node, QUICK_TIMEOUTS, assert_equal_replicas, join, leader, refused, shared, text, until,
+};
+
+const HOLD: &str = "KVD_MAX_FEATURE_LEVEL";
+
+fn format_version(node: &Node) -> u64 {
+    let format = fs::read(node.dir.join("groups/0/log/FORMAT")).unwrap();
+    let format: serde_json::Value = serde_json::from_slice(&format).unwrap();
+    format["version"].as_u64().unwrap()
+}
+
+fn chunks(node: &Node) -> Vec<PathBuf> {
+    let files = fs::read_dir(node.dir.join("groups/0/log/chunks")).unwrap();
+    let mut files: Vec<PathBuf> = files.map(|file| file.unwrap().path()).collect();
+    files.retain(|file| file.extension().is_some_and(|extension| extension == "wal"));
+    files.sort();
+    files
+}
+
+fn have_marks(node: &Node) -> Vec<bool> {
+    let has_marks = |file| fs::read(file).unwrap().starts_with(b"kvdF");
+    chunks(node).into_iter().map(has_marks).collect()
+}
+
+#[test]
+fn each_member_begins_a_chunk_with_marks_once_the_level_has_risen() {
+    let _shared = shared();
+    let temp = tempfile::tempdir().unwrap();
+    let mut nodes = ["node0", "node1", "node2"]
+        .map(|name| Node::new(temp.path(), name, "redb").with(&[QUICK_TIMEOUTS]));
+    nodes[0].set_env(HOLD, Some("12"));
+    // The others have had clusters of their own, at the newest level.
+    join(&mut nodes);
+    let set = nodes[leader(&nodes)].client().call(&["SET", "old", "1"]);
+    assert_eq!(set, Reply::Ok);
+    assert_equal_replicas(&nodes);
+    for node in &nodes {
+        assert_eq!((format_version(node), have_marks(node)), (1, vec![false]));
+    }
+
+    nodes[0].kill();
+    nodes[0].set_env(HOLD, None);
+    nodes[0].start();
+    for node in &nodes {
+        until("a chunk has marks", || have_marks(node) == [false, true]);
+        assert_eq!(format_version(node), 2);
+    }
+    nodes.iter_mut().for_each(Node::kill);
+    nodes.iter_mut().for_each(Node::spawn);
+    until("the cluster serves", || {
+        let client = kvd_tests::Client::connect(&nodes[0].addr());
+        let reply = client.and_then(|mut client| client.try_call(&["GET", "old"]));
+        reply.is_ok_and(|reply| reply == Reply::bulk("1"))
+    });
+    assert_eq!(have_marks(&nodes[0]), [false, true]);
+}
+
+#[test]
+fn a_lost_sector_of_an_acknowledged_write_is_refused_if_one_more_write_follows() {
+    let _shared = shared();
+    let temp = tempfile::tempdir().unwrap();
+    // Without a durable engine, only the log can show the loss.
+    let mut node = Node::new(temp.path(), "node0", "memory");
+    node.start();
+    until("a chunk has marks", || have_marks(&node) == [false, true]);
+    let mut client = node.client();
+    assert_eq!(client.call(&["SET", "a", &"x".repeat(2000)]), Reply::Ok);
+    assert_eq!(client.call(&["SET", "b", "1"]), Reply::Ok);
+    node.kill();
+    let file = chunks(&node).pop().unwrap();
+    let mut bytes = fs::read(&file).unwrap();
+    let mut sectors = bytes.chunks_mut(512);
+    let sector = sectors.find(|sector| **sector == [b'x'; 512]).unwrap();
+    sector.fill(0);
+    fs::write(&file, &bytes).unwrap();
+
+    let verify = ["log", "verify", text(&node.dir)];
+    refused(&verify, exit::CONFIG, "is damaged at byte");
+    node.spawn();
+    until("the node exits", || node.exited().is_some());
+    assert_eq!(node.exited().unwrap().code(), Some(exit::CONFIG));
+    assert!(fs::read(&file).unwrap() == bytes);
+}
