@@ -17,10 +17,7 @@ impl MemoryLimits {
 
     fn read(root: &Path) -> Self {
         let text = |path: &Path| std::fs::read_to_string(path).unwrap_or_default();
-        let machine = text(&root.join("proc/meminfo")).lines().find_map(|line| {
-            let kib = line.strip_prefix("MemTotal:")?.split_whitespace().next()?;
-            kib.parse::<u64>().ok()?.checked_mul(1024)
-        });
+        let machine = meminfo_bytes(&text(&root.join("proc/meminfo")), "MemTotal:");
         let mut limits = Vec::new();
         for line in text(&root.join("proc/self/cgroup")).lines() {
             let (mount, files, group): (_, &[_], _) =
@@ -47,6 +44,26 @@ impl MemoryLimits {
     }
 }
 
+/// The bytes that the machine can give without swapping, but at most the cgroup's limit. `None` if
+/// neither is known.
+pub(crate) fn available_memory() -> Option<u64> {
+    available_under(Path::new("/"))
+}
+
+fn available_under(root: &Path) -> Option<u64> {
+    let meminfo = std::fs::read_to_string(root.join("proc/meminfo")).unwrap_or_default();
+    let available = meminfo_bytes(&meminfo, "MemAvailable:");
+    let limit = MemoryLimits::read(root).cgroup;
+    available.into_iter().chain(limit).min()
+}
+
+fn meminfo_bytes(meminfo: &str, label: &str) -> Option<u64> {
+    meminfo.lines().find_map(|line| {
+        let kib = line.strip_prefix(label)?.split_whitespace().next()?;
+        kib.parse::<u64>().ok()?.checked_mul(1024)
+    })
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -60,7 +77,7 @@ mod tests {
         };
         write(
             "proc/meminfo",
-            "MemTotal:        8388608 kB\nMemFree: 1 kB\n",
+            "MemTotal:        8388608 kB\nMemFree: 1 kB\nMemAvailable: 2 kB\n",
         );
         write("proc/self/cgroup", groups);
         for (path, text) in files {
@@ -68,6 +85,8 @@ mod tests {
         }
         let limits = MemoryLimits::read(root.path());
         assert_eq!(limits.machine, Some(8 << 30));
+        let available = limits.cgroup.map_or(2048, |limit| limit.min(2048));
+        assert_eq!(available_under(root.path()), Some(available));
         limits.cgroup
     }
 

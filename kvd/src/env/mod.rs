@@ -33,7 +33,7 @@ pub use self::descriptors::raise_descriptor_limit;
 pub use self::disk_probe::probe_disk;
 pub(crate) use self::disk_probe::uncached_read_time;
 pub(crate) use self::lane::{Lane, NotingProgress, note_progress};
-pub(crate) use self::memory::MemoryLimits;
+pub(crate) use self::memory::{MemoryLimits, available_memory};
 pub use self::net::Tcp;
 pub(crate) use self::net::{is_local, is_own_source};
 #[doc(hidden)]

@@ -11,3 +11,4 @@ pub(crate) mod log_check;
 mod log_format;
 pub(crate) mod memory;
 pub(crate) mod power;
+mod warm_up;

@@ -22,6 +22,7 @@ use crate::node::membership::feature_level::storable;
 use crate::node::services::{Resources, Services};
 use crate::node::setup::{OnFatal, OpenEngine, OpenLog, Setup};
 use crate::node::timeouts::raft_config;
+use crate::node::upkeep::warm_up;
 use crate::node::write::Origins;
 use crate::raft::apply::checkpoints::recovery::restore_first_membership;
 use crate::raft::apply::checkpoints::replay::{ReplayError, replay};
@@ -127,6 +128,9 @@ impl Opener {
             log.drop_contradicted(applied).await?;
         }
         log.check_restart(applied, newest_spool, identity.stage == Stage::Founded)?;
+        // Earlier, it would take the disk from the check of the log. A replay gains from it.
+        let budget = resources.budgets().memory();
+        warm_up::start(&engine_dir, &store, budget, &*setup.env.workers);
         let replayed = replay(&log, &mut executor, &*setup.env.workers).await;
         let replayed = replayed.map_err(|error| match error {
             ReplayError::Stop(stop) => StartError::State(stop),

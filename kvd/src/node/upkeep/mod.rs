@@ -9,3 +9,4 @@ pub(super) mod log_format;
 pub(super) mod maintain;
 pub(super) mod merge;
 pub(super) mod turns;
+pub(super) mod warm_up;
