@@ -9,8 +9,20 @@ use openraft::raft::ClientWriteResult;
 use openraft::vote::leader_id_std::CommittedLeaderId;
 use tokio::time::Instant;
 
-use super::{AppendPermit, Proposer, refuse, reject};
+use super::callers::Callers;
+use super::deadlines::InFlight;
+use super::flight::{FlightShare, FlightSlot};
+use super::job::{refuse, reject};
+use super::pipeline::Predecessors;
+use super::queue::JobQueue;
+use super::scripts::ScriptStage;
+use super::withdrawal::ForwardedAttempts;
+use crate::access::Access;
+use crate::node::core::Core;
 use crate::node::disk::grows;
+use crate::node::peer::publish::Publisher;
+use crate::node::setup::NodeMetrics;
+use crate::node::time::Timekeeper;
 use crate::outcome;
 use crate::raft::apply::entries::batch::resets_time;
 use crate::raft::apply::entries::outcome::EntryOutcome;
@@ -18,17 +30,41 @@ use crate::raft::entry::{EntryHeader, Group, Stamp};
 use crate::raft::large::{extra_commit_time, on_worker_if_large};
 use crate::raft::{Proposal, ReplySlot, TypeConfig, entry};
 
-impl Proposer {
+pub(super) struct Appender {
+    pub(super) core: Arc<Core>,
+    pub(super) time: Arc<Timekeeper>,
+    pub(super) publisher: Arc<Publisher>,
+    pub(super) metrics: Arc<NodeMetrics>,
+    pub(super) access: Arc<Access>,
+    pub(super) queue: Arc<JobQueue>,
+    pub(super) scripts: Arc<ScriptStage>,
+    pub(super) attempts: Arc<ForwardedAttempts>,
+    pub(super) callers: Arc<Callers>,
+    pub(super) in_flight: Arc<InFlight>,
+}
+
+/// A permit to append one entry.
+pub(super) struct AppendPermit {
+    pub(super) share: FlightShare,
+    /// Held until the entry is applied.
+    pub(super) entry: FlightSlot,
+    /// `None` while the previous entry is not committed. Scripts may run then, but nothing is appended.
+    pub(super) uncommitted: Option<FlightSlot>,
+    /// The entries that its scripts run on, unless the whole log is applied.
+    pub(super) predecessors: Option<Predecessors>,
+}
+
+impl Appender {
     /// Turns queued batches into an entry. `None` if nothing was appended.
     pub(super) async fn append(
         self: &Arc<Self>,
         term: u64,
         mut permit: AppendPermit,
     ) -> Option<()> {
-        let (jobs, scripted) = self.take_jobs(term, &mut permit).await;
+        let (jobs, scripted) = self.scripts.take_jobs(term, &mut permit).await;
         let is_early = permit.uncommitted.is_none();
         if is_early && !scripted {
-            self.push_back_to_front(jobs);
+            self.queue.push_back_to_front(jobs);
             return None;
         }
         let (stale, jobs): (Vec<_>, Vec<_>) = jobs
@@ -44,7 +80,7 @@ impl Proposer {
             self.time.leader_time(term).await
         };
         let Some(time_ms) = time_ms else {
-            self.try_again(jobs);
+            self.queue.try_again(jobs);
             return None;
         };
         // The leader has its time only after it has applied all earlier terms, so its users are current.
@@ -76,6 +112,7 @@ impl Proposer {
         let mut result = None;
         if scripted {
             let (prepared, took) = self
+                .scripts
                 .prepare(term, header, &mut jobs, groups, &mut permit)
                 .await?;
             groups = prepared.groups;
@@ -90,9 +127,9 @@ impl Proposer {
         let size = groups.iter().map(Group::bytes).sum();
         let encode = move || entry::encode_with_header(header, &groups);
         let bytes = on_worker_if_large(&*self.core.env.workers, size, encode).await;
-        if !self.forwarded_attempts.end_withdrawals(&jobs) {
+        if !self.attempts.end_withdrawals(&jobs) {
             // The next entry leaves the withdrawn pop out. Scripts may have seen its effect.
-            self.push_back_to_front(jobs);
+            self.queue.push_back_to_front(jobs);
             return None;
         }
         let commands: usize = jobs.iter().map(|job| job.group.len()).sum();
@@ -112,18 +149,20 @@ impl Proposer {
                 .precomputed()
                 .add(proposal.bytes.clone(), computed);
             let per_command = took / commands.max(1) as u32;
-            self.pipeline.advance(term, index, per_command)
+            self.scripts.pipeline().advance(term, index, per_command)
         });
         let this = self.clone();
         let entry = permit.entry;
         let uncommitted = permit.uncommitted.expect("scripts wait for it");
-        if self.uncommitted.units_in_flight() > uncommitted.num_permits() {
+        if uncommitted.overlaps {
             self.metrics
                 .overlapped_entries
                 .fetch_add(1, Ordering::Relaxed);
         }
-        let long = self.long.begin_entry(&jobs);
-        let unanswered = self.lingering.begin_entry(jobs.len(), commands);
+        let long = self.queue.begin_entry(&jobs);
+        let unanswered = self
+            .callers
+            .begin_entry(jobs.len(), commands, self.queue.len());
         let uncommitted = Arc::new(uncommitted);
         let (_, earlier_bytes) = self.core.board.uncommitted().unwrap_or_default();
         let deadline =
@@ -140,16 +179,13 @@ impl Proposer {
                 this.time.forget();
             }
             match result.map(|done| (done.log_id.index, EntryOutcome::decode(done.data))) {
-                Ok((_, EntryOutcome::Void)) => {
-                    this.push_back_to_front(jobs);
-                    this.wake.notify_one();
-                }
+                Ok((_, EntryOutcome::Void)) => this.queue.push_back_to_front(jobs),
                 Ok((index, EntryOutcome::Applied(batches))) => {
                     this.publisher.publish_all(messages);
-                    this.settle_entry(index, jobs, batches, long);
+                    this.queue.settle_entry(index, jobs, batches, long);
                 }
-                Err(ClientWriteError::ForwardToLeader(_)) => this.try_again(jobs),
-                Err(_) if planted!("sent_again") => this.try_again(jobs),
+                Err(ClientWriteError::ForwardToLeader(_)) => this.queue.try_again(jobs),
+                Err(_) if planted!("sent_again") => this.queue.try_again(jobs),
                 // Dropping the jobs reports an unknown outcome.
                 Err(_) => drop(jobs),
             }
@@ -157,7 +193,7 @@ impl Proposer {
         let slot = match tip {
             Some(tip) => slot.notifying_commit(move |log_id| tip.committed_as(log_id)),
             None => {
-                self.pipeline.reset();
+                self.scripts.pipeline().reset();
                 slot
             }
         };

@@ -10,14 +10,15 @@
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard, Weak};
 
+use derive_new::new;
 use kvd_core::lock::Locked as _;
-use tokio::sync::OwnedSemaphorePermit;
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 
-use super::{Job, Outcome, refuse, reject};
-use crate::admission::limits::REVIEW_INTERVAL;
-use crate::node::core::Leadership;
-use crate::node::write::Proposer;
+use super::flight::{Flight, FlightShare, FlightSlot};
+use super::job::{Job, Outcome, refuse, reject};
+use super::queue::JobQueue;
+use super::scripts::ScriptStage;
+use crate::node::core::{Core, Leadership};
 
 /// The batches of an appended entry, until its outcome or its deadline takes them.
 pub(super) struct Appended(Mutex<Vec<Job>>);
@@ -29,35 +30,6 @@ impl Appended {
     }
 }
 
-/// Batches whose scripts run while an earlier entry is not committed. The sync of that entry may
-/// block the proposer's thread, so they wait where their deadlines are enforced.
-#[derive(Default)]
-pub(super) struct Parked(Mutex<Option<Vec<Job>>>);
-
-impl Parked {
-    /// Parks `jobs` until `wait` ends, and returns whether they are back. If one is overdue
-    /// meanwhile, all are refused.
-    pub(super) async fn during(&self, jobs: &mut Vec<Job>, wait: impl Future<Output = ()>) -> bool {
-        *self.0.locked() = Some(std::mem::take(jobs));
-        wait.await;
-        *jobs = self.0.locked().take().unwrap_or_default();
-        !jobs.is_empty()
-    }
-
-    fn expire(&self, is_overdue: impl Fn(&Job) -> bool) {
-        if let Some(jobs) = &mut *self.0.locked()
-            && jobs.iter().any(is_overdue)
-        {
-            refuse(std::mem::take(jobs));
-        }
-    }
-
-    /// The wait ends before a script counts as slow, so a longer one is a stalled sync.
-    fn is_waiting(&self) -> bool {
-        self.0.locked().is_some()
-    }
-}
-
 /// The entries that have not been applied yet, oldest first.
 #[derive(Default)]
 pub(super) struct InFlight(Mutex<VecDeque<Entry>>);
@@ -65,7 +37,7 @@ pub(super) struct InFlight(Mutex<VecDeque<Entry>>);
 struct Entry {
     jobs: Weak<Appended>,
     /// Dropped at the commit.
-    uncommitted: Weak<OwnedSemaphorePermit>,
+    uncommitted: Weak<FlightSlot>,
     deadline: Instant,
 }
 
@@ -74,7 +46,7 @@ impl InFlight {
     pub(super) fn add(
         &self,
         jobs: Vec<Job>,
-        uncommitted: &Arc<OwnedSemaphorePermit>,
+        uncommitted: &Arc<FlightSlot>,
         deadline: Instant,
     ) -> Arc<Appended> {
         let jobs = Arc::new(Appended(Mutex::new(jobs)));
@@ -107,37 +79,36 @@ impl InFlight {
     }
 }
 
-impl Proposer {
-    /// Enforces deadlines for as long as a client can wait on this proposer, even after Raft has stopped.
-    /// It must not run on the Raft thread, which a slow disk can block.
-    pub(in crate::node) async fn run_deadlines(proposer: Weak<Self>) {
-        while let Some(proposer) = {
-            sleep(REVIEW_INTERVAL).await;
-            proposer.upgrade()
-        } {
-            proposer.expire();
-        }
-    }
+/// Answers the batches that have waited too long, wherever they are.
+#[derive(new)]
+pub(super) struct Deadlines {
+    core: Arc<Core>,
+    queue: Arc<JobQueue>,
+    scripts: Arc<ScriptStage>,
+    flight: Arc<Flight>,
+    in_flight: Arc<InFlight>,
+}
 
-    fn expire(&self) {
-        let (now, write_timeout) = (Instant::now(), self.core.settings.write_timeout);
+impl Deadlines {
+    pub(super) fn enforce(&self) {
+        let now = Instant::now();
+        let write_timeout = self.core.settings.write_timeout;
         self.in_flight
             .expire(now, self.core.vitals.sidelined().is_some());
-        self.parked
-            .expire(|job| job.hold_until + write_timeout <= now && !job.is_unattended());
+        self.scripts
+            .expire_parked(|job| job.hold_until + write_timeout <= now && !job.is_unattended());
         self.expire_queued();
-        self.review_queue();
+        self.queue.review();
     }
 
     /// Answers the queued batches that cannot wait any longer.
     pub(super) fn expire_queued(&self) {
-        if self.is_empty() {
+        if self.queue.is_empty() {
             return;
         }
         let (now, has_leader) = (Instant::now(), self.core.has_leader());
-        let script_time = self.script_clock.elapsed();
-        let script_time = script_time.filter(|_| !self.parked.is_waiting());
-        let busy = script_time.and_then(|time| self.runner.scripts().running.busy_after(time));
+        let script_time = self.scripts.running_time();
+        let busy = script_time.and_then(|time| self.scripts.busy_after(time));
         let is_held_up = match self.core.leadership() {
             Leadership::Mine { .. } => {
                 script_time.is_some()
@@ -145,14 +116,14 @@ impl Proposer {
                     || self.core.machine.flusher().is_throttled()
                     || !self.core.board.spacing().is_zero()
             }
-            // The leader bounds the requests that hold the permits.
-            _ => self.forwards.is_reached(),
+            // The leader bounds the requests that fill the window.
+            _ => !self.flight.windows().forwarded.has_room(FlightShare::Usual),
         };
         if has_leader && let Some(busy) = busy {
             let stays = |job: &Job| job.waits_for_scripts() || job.is_unattended();
-            reject(self.extract_queued(|job| !stays(job)), &busy);
+            reject(self.queue.extract(|job| !stays(job)), &busy);
         }
-        refuse(self.extract_queued(|job| {
+        refuse(self.queue.extract(|job| {
             if !has_leader {
                 return !job.may_be_held(now);
             }

@@ -43,21 +43,15 @@ pub(super) struct Distance {
 }
 
 impl Distance {
-    /// The time between overlapping entries or forwarded requests. `None` unless the link is long.
-    pub(super) fn spacing(&self) -> Option<Duration> {
+    /// The last measurement. The call also asks for the next one.
+    pub(super) fn delays_for_write(&self) -> CommitDelays {
         self.wanted.notify_one();
-        self.delays.locked().spacing()
+        *self.delays.locked()
     }
 
     /// The least time of a commit.
     pub(super) fn commit_time(&self) -> Duration {
-        let delays = self.delays.locked();
-        delays.round_trip + delays.sync_time
-    }
-
-    /// Whether a commit takes much longer than a client needs to send its next batch.
-    pub(super) fn has_slow_commits(&self) -> bool {
-        self.commit_time() >= SLOW_COMMIT_MIN
+        self.delays.locked().commit_time()
     }
 
     /// Measures until the node stops.
@@ -130,15 +124,26 @@ impl Distance {
     }
 }
 
-#[derive(Default)]
-struct CommitDelays {
-    round_trip: Duration,
-    sync_time: Duration,
+/// What a commit waits for.
+#[derive(Debug, Default, Clone, Copy)]
+pub(super) struct CommitDelays {
+    pub(super) round_trip: Duration,
+    pub(super) sync_time: Duration,
 }
 
 impl CommitDelays {
+    fn commit_time(&self) -> Duration {
+        self.round_trip + self.sync_time
+    }
+
+    /// Whether a commit takes much longer than a client needs to send its next batch.
+    pub(super) fn has_slow_commits(&self) -> bool {
+        self.commit_time() >= SLOW_COMMIT_MIN
+    }
+
+    /// The time between overlapping entries or forwarded requests. `None` unless the link is long.
     /// Entries that come faster than syncs would only wait for the disk.
-    fn spacing(&self) -> Option<Duration> {
+    pub(super) fn spacing(&self) -> Option<Duration> {
         let is_long = self.round_trip >= LONG_ROUND_TRIP_MIN.max(2 * self.sync_time);
         is_long.then(|| self.sync_time.max(self.round_trip / ENTRIES_PER_ROUND_TRIP))
     }

@@ -1,20 +1,29 @@
-//! Limits the entries and forwarded requests in flight.
+//! Counts the entries and forwarded requests in flight.
 //!
 //! Fewer, larger entries are cheaper: each costs several thread wake-ups on every member, whatever its
-//! size. So each usually takes a large share of its limit. On a long link (see `distance`) it takes
-//! only a unit for each MiB, and more of them overlap.
+//! size. So an entry usually takes a large share of its windows. On a long link (see `distance`) it
+//! takes only a unit for each MiB, and more of them overlap. A request always takes a unit for each MiB.
 
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use kvd_core::lock::Locked as _;
+use tokio::sync::Notify;
 
-use super::{ENTRY_BYTES_MAX, Job};
+use super::ENTRY_BYTES_MAX;
+use super::job::Job;
 use crate::raft::apply::entries::batch::resets_time;
 
-/// The limit on entries in flight, including committed ones that are not applied yet.
+/// The limit on entries in flight, including committed ones that are not applied yet. A sole member's
+/// reads rely on it.
 pub(in crate::node) const ENTRIES_IN_FLIGHT_MAX: u32 = 12;
 
-/// What an entry or a request takes of a [`FlightLimit`].
+/// A little more than the entries that leave in one round trip of a long link.
+const UNCOMMITTED_UNITS: u32 = 8;
+
+/// A forwarded request is in flight for two round trips.
+const FORWARDED_UNITS: u32 = 2 * UNCOMMITTED_UNITS;
+
+/// What an entry or a request takes of a [`Window`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum FlightShare {
     Units(u32),
@@ -22,75 +31,155 @@ pub(super) enum FlightShare {
 }
 
 impl FlightShare {
-    /// On a long link, the share of a request that has any of these batches. Only a lone batch can
-    /// exceed one unit.
-    pub(super) fn of_request<'j>(jobs: impl Iterator<Item = &'j Job>) -> Self {
-        let largest = jobs.map(|job| job.group.bytes()).max().unwrap_or(1);
-        FlightShare::Units(largest.div_ceil(ENTRY_BYTES_MAX) as u32)
+    pub(super) const SMALLEST: Self = FlightShare::Units(1);
+
+    /// The share of a request that has this batch. Only a lone batch can exceed one unit.
+    pub(super) fn in_request(job: &Job) -> Self {
+        FlightShare::Units(job.group.bytes().div_ceil(ENTRY_BYTES_MAX) as u32)
     }
 
-    /// On a long link, the share of an entry that has any of these batches. An entry with scripts
-    /// follows committed entries only, because its guard is just an index. An entry that changes the
-    /// time or the level decides the stamp of the next.
-    pub(super) fn of_entry<'j>(jobs: impl Iterator<Item = &'j Job> + Clone) -> Self {
-        let changes_stamps = |job: &Job| job.raises.is_some() || resets_time(&job.group);
-        if jobs.clone().any(changes_stamps) || jobs.clone().any(|job| job.has_scripts) {
+    /// On a long link, the share of an entry that has this batch. An entry with scripts follows
+    /// committed entries only, because its guard is just an index. An entry that changes the time or
+    /// the level decides the stamp of the next.
+    pub(super) fn in_entry(job: &Job) -> Self {
+        if job.has_scripts || job.raises.is_some() || resets_time(&job.group) {
             return FlightShare::Usual;
         }
-        FlightShare::of_request(jobs)
+        FlightShare::in_request(job)
     }
 }
 
-pub(super) struct FlightLimit {
-    free: Arc<Semaphore>,
+/// What a window counts.
+#[derive(Debug, Clone, Copy)]
+pub(super) enum FlightStage {
+    UncommittedEntries,
+    UnappliedEntries,
+    ForwardedRequests,
+}
+
+/// A limit on what is in flight, and its use.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Window {
+    used_units: u32,
     units: u32,
+    /// The largest share.
     usual_units: u32,
 }
 
-impl FlightLimit {
-    pub(super) fn of_uncommitted_entries() -> Self {
-        FlightLimit::new(1, 8)
-    }
-
-    pub(super) fn of_unapplied_entries() -> Self {
-        FlightLimit::new(4, ENTRIES_IN_FLIGHT_MAX)
-    }
-
-    /// A forwarded request is in flight for two round trips.
-    pub(super) fn of_forwards() -> Self {
-        FlightLimit::new(4, 16)
-    }
-
-    fn new(usual_max: u32, long_link_max: u32) -> Self {
-        FlightLimit {
-            free: Arc::new(Semaphore::new(long_link_max as usize)),
-            units: long_link_max,
-            usual_units: long_link_max / usual_max,
+impl Window {
+    /// A window of `units`, which has room for this many usual shares.
+    fn new(usual_shares: u32, units: u32) -> Self {
+        Window {
+            used_units: 0,
+            units,
+            usual_units: units / usual_shares,
         }
     }
 
-    pub(super) async fn acquire(&self, share: FlightShare) -> OwnedSemaphorePermit {
-        let units = match share {
+    pub(super) fn has_room(&self, share: FlightShare) -> bool {
+        self.used_units + self.units_of(share) <= self.units
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.used_units == 0
+    }
+
+    /// Returns the units that it has taken.
+    pub(super) fn take(&mut self, share: FlightShare) -> u32 {
+        assert!(self.has_room(share), "only the dispatcher fills a window");
+        let units = self.units_of(share);
+        self.used_units += units;
+        units
+    }
+
+    fn units_of(&self, share: FlightShare) -> u32 {
+        match share {
             FlightShare::Units(units) => units.min(self.usual_units),
             FlightShare::Usual => self.usual_units,
-        };
-        let acquired = self.free.clone().acquire_many_owned(units).await;
-        acquired.expect("the semaphore is never closed")
+        }
+    }
+}
+
+/// The windows of all stages.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Windows {
+    pub(super) uncommitted: Window,
+    pub(super) unapplied: Window,
+    pub(super) forwarded: Window,
+}
+
+impl Default for Windows {
+    fn default() -> Self {
+        Windows {
+            uncommitted: Window::new(1, UNCOMMITTED_UNITS),
+            unapplied: Window::new(4, ENTRIES_IN_FLIGHT_MAX),
+            forwarded: Window::new(4, FORWARDED_UNITS),
+        }
+    }
+}
+
+impl Windows {
+    fn of(&mut self, stage: FlightStage) -> &mut Window {
+        match stage {
+            FlightStage::UncommittedEntries => &mut self.uncommitted,
+            FlightStage::UnappliedEntries => &mut self.unapplied,
+            FlightStage::ForwardedRequests => &mut self.forwarded,
+        }
+    }
+}
+
+/// The windows of one node. Only the dispatcher's task takes slots and waits for them, so the room
+/// that it has seen stays free.
+#[derive(Default)]
+pub(super) struct Flight {
+    windows: Mutex<Windows>,
+    freed: Notify,
+}
+
+impl Flight {
+    pub(super) fn windows(&self) -> Windows {
+        *self.windows.locked()
     }
 
-    pub(super) fn try_acquire_usual(&self) -> Option<OwnedSemaphorePermit> {
-        self.free
-            .clone()
-            .try_acquire_many_owned(self.usual_units)
-            .ok()
+    /// The window must have room.
+    pub(super) fn take(self: &Arc<Self>, stage: FlightStage, share: FlightShare) -> FlightSlot {
+        let mut windows = self.windows.locked();
+        let window = windows.of(stage);
+        let overlaps = !window.is_empty();
+        FlightSlot {
+            flight: self.clone(),
+            stage,
+            units: window.take(share),
+            overlaps,
+        }
     }
 
-    /// Whether a usual share would have to wait.
-    pub(super) fn is_reached(&self) -> bool {
-        self.free.available_permits() < self.usual_units as usize
+    /// Waits until a slot has been freed since the last such wait.
+    pub(super) async fn freed(&self) {
+        self.freed.notified().await;
     }
 
-    pub(super) fn units_in_flight(&self) -> usize {
-        self.units as usize - self.free.available_permits()
+    /// Waits until all entries are committed, and takes the whole window for the next.
+    pub(super) async fn take_after_commits(self: &Arc<Self>) -> FlightSlot {
+        while !self.windows().uncommitted.has_room(FlightShare::Usual) {
+            self.freed().await;
+        }
+        self.take(FlightStage::UncommittedEntries, FlightShare::Usual)
+    }
+}
+
+/// A share of a window, until it is dropped.
+pub(super) struct FlightSlot {
+    flight: Arc<Flight>,
+    stage: FlightStage,
+    units: u32,
+    /// The window had other slots when this one was taken.
+    pub(super) overlaps: bool,
+}
+
+impl Drop for FlightSlot {
+    fn drop(&mut self) {
+        self.flight.windows.locked().of(self.stage).used_units -= self.units;
+        self.flight.freed.notify_one();
     }
 }

@@ -1,34 +1,35 @@
 //! Forwarding: a follower sends its batches to the leader. If the response is lost, or the leader
 //! changes first, the follower learns their outcomes from its own log.
 //!
-//! Forwarded batches wait in the leader's queue like its own. A long one that has to wait is sent again
-//! in a request of its own. The follower reports a client that has gone meanwhile (see `withdrawal`).
+//! A request names the term that the leader must still lead (see `forwarded`). The follower reports a
+//! client that has gone meanwhile (see `withdrawal`).
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use derive_new::new;
 use kvd_core::level::{CHECKED_FORWARD_LEVEL, STEPS_LEVEL};
 use kvd_core::lock::Locked as _;
 use kvd_core::planted;
 use kvd_core::resp::Reply;
-use tokio::sync::{OwnedSemaphorePermit, oneshot};
+use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep_until};
 
+use super::flight::FlightSlot;
+use super::job::{Job, Outcome, refuse};
+use super::queue::JobQueue;
 use super::withdrawal::watch_forwarded;
-use super::{Job, Outcome};
+use crate::admission::Admission;
 use crate::env::{self, BoxFuture, Watched as _};
-use crate::node::core::{AskError, Leadership};
+use crate::node::core::{AskError, Core, Leadership};
 use crate::node::messages::{Request, Response};
 use crate::node::types::Written;
-use crate::node::write::Proposer;
 use crate::outcome;
 use crate::raft::apply::entries::outcome::AppliedBatch;
-use crate::raft::apply::fetch::starts_with_blocking;
 use crate::raft::entry::Group;
 use crate::raft::large::{extra_commit_time, on_worker_if_large};
-use crate::raft::steps::StepMark;
 use crate::raft::{Member, NodeId};
 
 /// The member that batches are forwarded to.
@@ -82,96 +83,38 @@ impl Origins {
     }
 }
 
-impl Proposer {
-    /// Appends batches that another node forwards, if this node still leads `term`.
-    pub(in crate::node) async fn append_forwarded(
-        &self,
-        term: u64,
-        groups: Vec<Group>,
-        may_wait: bool,
-    ) -> Response {
-        let _fetched = self.fetch(&groups).await;
-        let shares_response =
-            groups.len() > 1 && self.core.feature_level() >= CHECKED_FORWARD_LEVEL;
-        let blocks_follower =
-            shares_response || !may_wait && self.core.feature_level() >= STEPS_LEVEL;
-        // The follower needs a definite answer before its own deadline.
-        let deadline = Instant::now() + self.forward_patience() - self.core.settings.write_timeout;
-        let mut jobs = Vec::with_capacity(groups.len());
-        let queue = |mut group: Group| {
-            group.is_attempt = begins_with_pop(&group);
-            let commands = group.len().max(1);
-            let (mut job, outcome) = Job::new(group, Duration::ZERO);
-            job.ticket.deadline = deadline;
-            job.ticket.cancellation = (!job.group.is_internal()).then(Arc::default);
-            jobs.push(Job {
-                term: Some(term),
-                shares_response,
-                blocks_follower,
-                ..job
-            });
-            (outcome, commands)
-        };
-        let waits: Vec<_> = groups.into_iter().map(queue).collect();
-        let _registered = self.forwarded_attempts.register(&jobs);
-        self.push_all(jobs);
-        let mut written = Vec::with_capacity(waits.len());
-        let (mut refused, mut unknown) = (false, false);
-        // On the wire, index 0 marks a batch that is not in the log; see `outcomes`.
-        for (wait, commands) in waits {
-            match wait.await {
-                Ok(Outcome::Done(batch)) => written.push((batch.index, batch.outcome.encode())),
-                Ok(Outcome::Rejected(error)) => written.push((0, vec![error; commands])),
-                Ok(Outcome::SendAlone) => written.push((0, Vec::new())),
-                Ok(Outcome::Refused) => refused = true,
-                Ok(Outcome::Unknown | Outcome::TimedOut) | Err(_) => unknown = true,
-            }
-        }
-        match (unknown, refused, written.is_empty()) {
-            (false, false, _) => Response::Done(written),
-            (false, true, true) => Response::Refused,
-            // The outcomes differ between the batches. The origin resolves them from its own log.
-            _ => Response::Unknown,
-        }
-    }
+/// How long a follower waits for the response of a leader that enforces deadlines.
+pub(super) fn forward_patience(core: &Core) -> Duration {
+    core.settings.hold + 2 * (core.settings.write_timeout + core.script_wait_max())
+}
 
-    /// Marks the ticket of a batch from `origin`. The answer is a refusal if that may be too late.
-    pub(in crate::node) fn client_gone(
-        &self,
-        origin: NodeId,
-        sequence: u64,
-        is_cancelled: bool,
-    ) -> Response {
-        if is_cancelled && self.forwarded_attempts.withdraw(origin, sequence) {
-            return Response::Reply(Reply::Ok);
-        }
-        let queue = self.queue.locked();
-        let job = queue
-            .iter()
-            .find(|job| job.group.origin == origin && job.group.sequence == sequence);
-        let Some(client) = job.and_then(|job| job.ticket.cancellation.as_ref()) else {
-            return Response::Refused;
-        };
-        if is_cancelled {
-            client.cancel();
-        } else {
-            client.close();
-        }
-        Response::Reply(Reply::Ok)
-    }
+/// Sends this node's batches to the leader.
+#[derive(new)]
+pub(super) struct Forwarder {
+    core: Arc<Core>,
+    admission: Arc<Admission>,
+    origins: Arc<Origins>,
+    queue: Arc<JobQueue>,
+}
 
-    /// How long a follower waits for the response of a leader that enforces deadlines.
-    fn forward_patience(&self) -> Duration {
-        self.core.settings.hold
-            + 2 * (self.core.settings.write_timeout + self.core.script_wait_max())
+impl Forwarder {
+    /// Sends the queued batches in one request. Those that were forwarded to this node are refused.
+    pub(super) fn forward_queued(self: &Arc<Self>, leader: Leader, slot: FlightSlot) {
+        let jobs = self.queue.take_for_request();
+        let (forwarded, own): (Vec<_>, Vec<_>) =
+            jobs.into_iter().partition(|job| job.term.is_some());
+        refuse(forwarded);
+        if !own.is_empty() {
+            env::spawn(self.clone().forward(Arc::new(leader), own, Some(slot)));
+        }
     }
 
     /// Sends batches to the leader, and settles their outcomes.
-    pub(super) async fn forward(
+    async fn forward(
         self: Arc<Self>,
         leader: Arc<Leader>,
         mut jobs: Vec<Job>,
-        permit: Option<OwnedSemaphorePermit>,
+        slot: Option<FlightSlot>,
     ) {
         let is_checked = self.core.feature_level() >= CHECKED_FORWARD_LEVEL;
         let mut applied = Vec::with_capacity(jobs.len());
@@ -193,12 +136,12 @@ impl Proposer {
         // The leader enforces the deadlines, unless it runs an older version, and the transport
         // detects a dead one.
         let patience = if is_checked || jobs.iter().any(|job| job.has_scripts) {
-            self.forward_patience() + 2 * extra_commit_time(bytes)
+            forward_patience(&self.core) + 2 * extra_commit_time(bytes)
         } else {
             self.core.settings.write_timeout
         };
         let term = leader.term;
-        let may_wait = permit.is_none() && self.core.feature_level() >= STEPS_LEVEL;
+        let may_wait = slot.is_none() && self.core.feature_level() >= STEPS_LEVEL;
         let request = Arc::new(Request::Forward {
             term,
             groups,
@@ -225,11 +168,11 @@ impl Proposer {
             () = next_leader => Vec::new(),
             never = watch_forwarded(&self.core, &leader, &mut jobs, &mut applied) => match never {},
         };
-        drop(permit);
+        drop(slot);
         let (mut answered, mut late) = (answered.into_iter(), Vec::new());
         for (job, applied) in jobs.into_iter().zip(applied) {
             match answered.next() {
-                Some(Outcome::Unknown) if planted!("sent_again") => self.try_again(vec![job]),
+                Some(Outcome::Unknown) if planted!("sent_again") => self.queue.try_again(vec![job]),
                 outcome @ (None | Some(Outcome::Unknown)) => {
                     let (answer, response) = oneshot::channel();
                     late.extend(outcome.is_none().then_some(answer));
@@ -298,7 +241,7 @@ impl Proposer {
                     job.hold_until += sent.at.elapsed();
                     job.is_renewed = true;
                 }
-                self.try_again(vec![job]);
+                self.queue.try_again(vec![job]);
             }
             Outcome::SendAlone => drop(env::spawn(self.forward_alone(sent.to.clone(), job))),
             outcome => job.finish(outcome),
@@ -323,17 +266,9 @@ impl Proposer {
                 Leadership::Other { term, .. } if term == leader.term => {
                     this.forward(leader, vec![job], None).await
                 }
-                _ => this.try_again(vec![job]),
+                _ => this.queue.try_again(vec![job]),
             }
         })
-    }
-}
-
-/// Restores [`Group::is_attempt`], which is not on the wire. A pop inside a transaction never waits.
-fn begins_with_pop(group: &Group) -> bool {
-    match &group.steps {
-        Some(steps) => steps.at(0) == StepMark::BeginsAttempt,
-        None => group.len() == 1 && starts_with_blocking(group),
     }
 }
 

@@ -10,7 +10,7 @@ use std::time::Duration;
 use kvd_core::lock::Locked as _;
 use tokio::time::Instant;
 
-use super::Job;
+use super::job::Job;
 use crate::admission::WorkClass;
 
 /// While the table has no room for a heavy entry, the next waits this long in the queue, where short

@@ -1,18 +1,15 @@
 //! The proposer: gets a client's command batch into the log, from any node.
 //!
-//! One queue holds the batches of all connections. On the leader the queued batches become one
-//! entry, up to the limits below. The next entry accumulates until that one is committed, and a
-//! little longer if more batches are expected (see `linger`). On a long link, entries overlap
-//! instead (see `flight`).
+//! ```text
+//! client --> queue --> dispatch --+--> append (with scripts) --> Raft    on the leader
+//!                         |       +--> forward --> the leader's queue    on a follower
+//!                      schedule
+//! ```
 //!
-//! A follower forwards the queue in one request, with the term that the leader must still lead.
-//! Without a leader that is in contact, batches are held for a bounded time (see `deadlines`).
-//!
-//! Short batches pass long ones (see `queue`), which are paced (see `heavy`). While the engine is at
-//! its limit or a majority lags, all wait in the queue, where they can still be refused.
-//!
-//! Scripts run before the append (see `scripts`), possibly while the previous entry commits (see
-//! `pipeline`).
+//! One queue holds the batches of all connections, and short ones pass long ones (see `queue`). One
+//! pure function decides when the next entry or request leaves (see `schedule`). Until then batches
+//! can still be refused. Without a leader that is in contact, they are held for a bounded time (see
+//! `deadlines`).
 //!
 //! A blocking pop is never held, and can be withdrawn until its append (see `withdrawal`).
 //!
@@ -21,54 +18,58 @@
 //! `apply::entries::outcome`). Any other outcome is unknown and never retried.
 
 mod append;
+mod callers;
 mod deadlines;
+mod dispatch;
 mod distance;
 mod flight;
 mod forward;
+mod forwarded;
 mod heavy;
-mod linger;
+mod job;
 mod pipeline;
 mod queue;
 mod runner;
+mod schedule;
 mod scripts;
 mod withdrawal;
 
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::{Arc, Mutex, OnceLock};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use derive_new::new;
-use kvd_core::lock::Locked as _;
 use kvd_core::planted;
 use kvd_core::resp::Reply;
 use kvd_core::storage::Fetched;
-use tokio::sync::{Notify, OwnedSemaphorePermit, oneshot};
-use tokio::time::{Instant, sleep, sleep_until, timeout};
+use tokio::sync::oneshot;
+use tokio::time::sleep;
 
-use self::deadlines::{InFlight, Parked};
+use self::append::Appender;
+use self::callers::Callers;
+use self::deadlines::{Deadlines, InFlight};
+use self::dispatch::Dispatcher;
 use self::distance::Distance;
 pub(super) use self::flight::ENTRIES_IN_FLIGHT_MAX;
-use self::flight::{FlightLimit, FlightShare};
-use self::forward::Leader;
+use self::flight::Flight;
 pub(super) use self::forward::Origins;
-use self::heavy::LongBatches;
-use self::linger::Linger;
-use self::pipeline::{Pipeline, Predecessors};
+use self::forward::{Forwarder, Leader};
+use self::forwarded::ForwardedBatches;
+use self::job::{Job, Outcome};
 use self::queue::JobQueue;
 pub(super) use self::runner::ScriptRunner;
-use self::scripts::ScriptClock;
+use self::scripts::ScriptStage;
 use self::withdrawal::ForwardedAttempts;
 use super::core::{Core, Leadership};
+use super::messages::Response;
 use super::peer::publish::Publisher;
 use super::setup::NodeMetrics;
 use super::time::Timekeeper;
-use crate::access::Access;
-use crate::admission::{Admission, Ticket, WorkClass};
-use crate::raft::apply::costs::BatchKind;
+use crate::admission::Admission;
+use crate::admission::limits::REVIEW_INTERVAL;
+use crate::raft::NodeId;
 use crate::raft::apply::entries::outcome::AppliedBatch;
 use crate::raft::apply::fetch::starts_with_blocking;
-use crate::raft::apply::scripts::rehearsal::has_scripts;
 use crate::raft::entry::{Group, GroupBuilder};
 use crate::{env, outcome};
 
@@ -81,224 +82,103 @@ pub(super) const ENTRY_BYTES_MAX: usize = 1 << 20;
 /// The delay before a refused batch is retried, unless leadership changes first.
 const RETRY_AFTER: Duration = Duration::from_millis(20);
 
-/// The outcome of a command batch.
-pub(super) enum Outcome {
-    /// It was applied, and not deferred.
-    Done(AppliedBatch),
-    /// The leader has kept it out of the log, with this error.
-    Rejected(Reply),
-    /// It was not applied, and never will be.
-    Refused,
-    /// It may have been applied, or may be later.
-    Unknown,
-    /// The same, because its entry has missed its deadline.
-    TimedOut,
-    /// It was not applied. It is long, so it must be forwarded in a request of its own.
-    SendAlone,
-}
-
-/// A batch that waits for its outcome.
-pub(super) struct Job {
-    group: Group,
-    ticket: Ticket,
-    /// Found on the client's thread, since a transaction may have millions of commands.
-    has_scripts: bool,
-    /// Computed when it is first needed.
-    kind: OnceLock<Option<BatchKind>>,
-    /// How long it is expected to execute; zero for a short batch.
-    expected_time: Duration,
-    /// The deadline for finding a leader.
-    hold_until: Instant,
-    /// Set for a forwarded batch: it is appended only if this node leads this term, and is never
-    /// held.
-    term: Option<u64>,
-    /// The feature level that its entry raises the cluster to.
-    raises: Option<u16>,
-    /// See [`Group::grant`], which must not reach the log.
-    grant: Option<u64>,
-    /// It was forwarded together with other batches, which wait for the same response.
-    shares_response: bool,
-    /// It was forwarded in one of the few requests that its follower's short batches need.
-    blocks_follower: bool,
-    /// The hold has been started again after a long wait on the leader.
-    is_renewed: bool,
-    done: oneshot::Sender<Outcome>,
-}
-
-impl AsRef<Ticket> for Job {
-    fn as_ref(&self) -> &Ticket {
-        &self.ticket
-    }
-}
-
-impl Job {
-    fn new(mut group: Group, hold: Duration) -> (Job, oneshot::Receiver<Outcome>) {
-        let (done, outcome) = oneshot::channel();
-        let ticket = group.ticket.take().unwrap_or_else(|| {
-            Ticket::new(WorkClass::of_bytes(group.bytes()), group.bytes(), None)
-        });
-        let job = Job {
-            grant: group.grant.take(),
-            has_scripts: has_scripts([&group]),
-            group,
-            ticket,
-            kind: OnceLock::new(),
-            expected_time: Duration::ZERO,
-            hold_until: Instant::now() + hold,
-            term: None,
-            raises: None,
-            shares_response: false,
-            blocks_follower: false,
-            is_renewed: false,
-            done,
-        };
-        (job, outcome)
-    }
-
-    fn finish(self, outcome: Outcome) {
-        // The client may have disconnected.
-        drop(self.done.send(outcome));
-    }
-
-    /// Whether it is a blocking pop that its client no longer wants.
-    fn is_withdrawn(&self) -> bool {
-        self.group.is_attempt && (self.ticket.is_cancelled() || self.done.is_closed())
-    }
-
-    /// Whether an error would lose this write, because its client has left and cannot repeat it.
-    fn is_unattended(&self) -> bool {
-        self.ticket.is_closed() && !self.group.is_attempt
-    }
-
-    /// Whether it may still wait for a leader.
-    fn may_be_held(&self, now: Instant) -> bool {
-        self.hold_until > now && self.term.is_none() && !self.group.is_attempt
-    }
-
-    /// Whether this is a step of a membership change or other bookkeeping, which never gets BUSY.
-    fn waits_for_scripts(&self) -> bool {
-        self.raises.is_some() || self.group.is_internal() && !self.group.is_empty()
-    }
-}
-
-/// The queue of command batches, and the entries and requests in flight.
-#[derive(new)]
+/// The entrance to the write path.
 pub(super) struct Proposer {
-    #[new(value = "Distance::new(core.clone())")]
-    distance: Distance,
     core: Arc<Core>,
-    time: Arc<Timekeeper>,
-    publisher: Arc<Publisher>,
-    metrics: Arc<NodeMetrics>,
-    #[new(value = "runner.access().clone()")]
-    access: Arc<Access>,
-    admission: Arc<Admission>,
-    runner: ScriptRunner,
-    #[new(default)]
-    queue: Mutex<JobQueue>,
+    queue: Arc<JobQueue>,
+    distance: Arc<Distance>,
+    scripts: Arc<ScriptStage>,
+    forwarder: Arc<Forwarder>,
+    forwarded: ForwardedBatches,
+    deadlines: Arc<Deadlines>,
+    dispatcher: Dispatcher,
     /// The last batch to end has missed a deadline.
-    #[new(default)]
     is_failing: AtomicBool,
-    #[new(default)]
-    wake: Notify,
-    /// The earliest time to retry refused batches.
-    #[new(default)]
-    again_at: Mutex<Option<Instant>>,
-    #[new(value = "Arc::new(Linger::new())")]
-    lingering: Arc<Linger>,
-    #[new(value = "FlightLimit::of_unapplied_entries()")]
-    entries: FlightLimit,
-    #[new(value = "FlightLimit::of_uncommitted_entries()")]
-    uncommitted: FlightLimit,
-    #[new(value = "FlightLimit::of_forwards()")]
-    forwards: FlightLimit,
-    origins: Arc<Origins>,
-    #[new(default)]
-    forwarded_attempts: ForwardedAttempts,
-    #[new(default)]
-    in_flight: InFlight,
-    #[new(default)]
-    parked: Parked,
-    #[new(default)]
-    script_clock: ScriptClock,
-    #[new(default)]
-    pipeline: Pipeline,
-    #[new(default)]
-    long: Arc<LongBatches>,
-}
-
-/// A permit to append one entry.
-struct AppendPermit {
-    share: FlightShare,
-    entry: OwnedSemaphorePermit,
-    /// `None` while the previous entry is not committed. Scripts may run then, but nothing is appended.
-    uncommitted: Option<OwnedSemaphorePermit>,
-    /// The entries that its scripts run on, unless the whole log is applied.
-    predecessors: Option<Predecessors>,
 }
 
 impl Proposer {
-    /// Waits until the next entry may be appended.
-    async fn permit(&self, last_sent: Instant) -> AppendPermit {
-        // If the flusher has stopped, so does Raft.
-        drop(self.core.machine.flusher().below_limit().await);
-        let mut share = FlightShare::Usual;
-        if let Some(spacing) = self.distance.spacing() {
-            self.gather(&self.uncommitted, last_sent + spacing).await;
-            share = FlightShare::of_entry(self.queue.locked().iter());
-        }
-        AppendPermit {
-            share,
-            entry: self.entries.acquire(share).await,
-            uncommitted: Some(self.uncommitted.acquire(share).await),
-            predecessors: None,
+    pub(super) fn new(
+        core: Arc<Core>,
+        time: Arc<Timekeeper>,
+        publisher: Arc<Publisher>,
+        metrics: Arc<NodeMetrics>,
+        admission: Arc<Admission>,
+        runner: ScriptRunner,
+        origins: Arc<Origins>,
+    ) -> Self {
+        let access = runner.access().clone();
+        let distance = Arc::new(Distance::new(core.clone()));
+        let flight = Arc::new(Flight::default());
+        let callers = Arc::new(Callers::default());
+        let attempts = Arc::new(ForwardedAttempts::default());
+        let in_flight = Arc::new(InFlight::default());
+        let queue = Arc::new(JobQueue::new(
+            core.clone(),
+            admission.clone(),
+            distance.clone(),
+            callers.clone(),
+        ));
+        let scripts = Arc::new(ScriptStage::new(
+            core.clone(),
+            runner,
+            queue.clone(),
+            flight.clone(),
+        ));
+        let forwarder = Arc::new(Forwarder::new(
+            core.clone(),
+            admission,
+            origins,
+            queue.clone(),
+        ));
+        let deadlines = Arc::new(Deadlines::new(
+            core.clone(),
+            queue.clone(),
+            scripts.clone(),
+            flight.clone(),
+            in_flight.clone(),
+        ));
+        let appender = Arc::new(Appender {
+            core: core.clone(),
+            time,
+            publisher,
+            metrics,
+            access,
+            queue: queue.clone(),
+            scripts: scripts.clone(),
+            attempts: attempts.clone(),
+            callers: callers.clone(),
+            in_flight,
+        });
+        let dispatcher = Dispatcher {
+            core: core.clone(),
+            queue: queue.clone(),
+            flight,
+            distance: distance.clone(),
+            callers,
+            scripts: scripts.clone(),
+            appender,
+            forwarder: forwarder.clone(),
+            deadlines: deadlines.clone(),
+        };
+        Proposer {
+            forwarded: ForwardedBatches::new(core.clone(), queue.clone(), attempts),
+            core,
+            queue,
+            distance,
+            scripts,
+            forwarder,
+            deadlines,
+            dispatcher,
+            is_failing: AtomicBool::new(false),
         }
     }
 
-    /// Waits until the next request may be forwarded.
-    async fn forward_permit(&self, last_sent: Instant) -> OwnedSemaphorePermit {
-        let mut share = FlightShare::Usual;
-        if let Some(spacing) = self.distance.spacing() {
-            self.gather(&self.forwards, last_sent + spacing).await;
-            share = FlightShare::of_request(self.queue.locked().iter());
-        }
-        self.forwards.acquire(share).await
-    }
-
-    /// Lets batches gather while others are in flight. Otherwise a burst would use up `limit` at the
-    /// start of a round trip.
-    async fn gather(&self, limit: &FlightLimit, until: Instant) {
-        let queued_bytes: usize = self
-            .queue
-            .locked()
-            .iter()
-            .map(|job| job.group.bytes())
-            .sum();
-        if limit.units_in_flight() > 0 && queued_bytes < ENTRY_BYTES_MAX && Instant::now() < until {
-            sleep_until(until).await;
-        }
-    }
-
-    /// Waits briefly for expected batches.
-    async fn linger(&self) {
-        let is_slow = self.distance.has_slow_commits();
-        // A sole voter's entries are cheap, and usually overlap with its clients' round trips.
-        if self.core.alone().is_some() && !(is_slow && self.lingering.has_few_batches()) {
-            return;
-        }
-        let waiting = || self.queue.locked().len();
-        let commands = || self.queue.locked().iter().map(|job| job.group.len()).sum();
-        self.lingering.wait(waiting, is_slow.then(commands)).await;
-    }
-}
-
-impl Proposer {
     /// Proposes a client's batch and waits for its outcome, for a bounded time.
-    pub(super) async fn propose(self: &Arc<Self>, group: Group) -> Result<AppliedBatch, Reply> {
+    pub(super) async fn propose(&self, group: Group) -> Result<AppliedBatch, Reply> {
         let _fetched = self.fetch(std::slice::from_ref(&group)).await;
         let (job, outcome) = self.client_job(group);
         if let Some(job) = self.unless_sent_alone(job) {
-            self.push(job);
+            self.queue.push(job);
         }
         self.wait_for(outcome).await
     }
@@ -314,14 +194,17 @@ impl Proposer {
     }
 
     /// Returns the job if it belongs in the queue.
-    fn unless_sent_alone(self: &Arc<Self>, job: Job) -> Option<Job> {
+    fn unless_sent_alone(&self, job: Job) -> Option<Job> {
         // The queue's task may be blocked with the Raft thread. A heavy batch may wait long on the
-        // leader, so it must not hold a permit or a response that light ones need.
+        // leader, so it must not hold a slot or a response that light ones need.
         let goes_alone =
             self.core.vitals.sidelined().is_some() || job.group.is_heavy && self.core.has_leader();
         match goes_alone.then(|| self.core.leadership()) {
             Some(Leadership::Other { term, id, member }) => {
-                env::spawn(self.forward_alone(Arc::new(Leader { term, id, member }), job));
+                env::spawn(
+                    self.forwarder
+                        .forward_alone(Arc::new(Leader { term, id, member }), job),
+                );
                 None
             }
             _ => Some(job),
@@ -362,12 +245,39 @@ impl Proposer {
     /// command, so a blank node stays blank.
     pub(super) async fn propose_level(&self, term: u64, level: u16) -> bool {
         let (job, outcome) = Job::new(GroupBuilder::internal().finish(), Duration::ZERO);
-        self.push(Job {
+        self.queue.push(Job {
             term: Some(term),
             raises: Some(level),
             ..job
         });
         matches!(outcome.await, Ok(Outcome::Done(_)))
+    }
+
+    /// Appends batches that another node forwards, if this node still leads `term`.
+    pub(super) async fn append_forwarded(
+        &self,
+        term: u64,
+        groups: Vec<Group>,
+        may_wait: bool,
+    ) -> Response {
+        let _fetched = self.fetch(&groups).await;
+        self.forwarded.append(term, groups, may_wait).await
+    }
+
+    /// Marks the ticket of a batch from `origin`. The answer is a refusal if that may be too late.
+    pub(super) fn client_gone(
+        &self,
+        origin: NodeId,
+        sequence: u64,
+        is_cancelled: bool,
+    ) -> Response {
+        self.forwarded.client_gone(origin, sequence, is_cancelled)
+    }
+
+    /// Waits for the scripts that are running now, and returns how long that took. An entry that is
+    /// appended meanwhile would void their results.
+    pub(super) async fn wait_for_scripts(&self) -> Duration {
+        self.scripts.wait_for_running().await
     }
 
     /// Measures the link to the other members until the node stops.
@@ -377,136 +287,18 @@ impl Proposer {
 
     /// Serves the queue until the node stops.
     pub(super) async fn run(self: Arc<Self>) {
-        let mut leadership = self.core.leadership_changes();
-        let mut last_sent = Instant::now();
+        self.dispatcher.run().await;
+    }
+
+    /// Enforces deadlines for as long as a client can wait on this proposer, even after Raft has stopped.
+    /// It must not run on the Raft thread, which a slow disk can block.
+    pub(super) async fn run_deadlines(proposer: Weak<Self>) {
         loop {
-            if self.is_empty() {
-                self.wake.notified().await;
-                continue;
-            }
-            let again_at = self.again_at.locked().take();
-            if let Some(at) = again_at {
-                // An immediate retry would be refused again.
-                tokio::select! {
-                    biased;
-                    () = sleep_until(at) => {}
-                    _ = leadership.changed() => {}
-                }
-                continue;
-            }
-            // A batch that is sent or appended without contact would have an unknown outcome.
-            let leader = match self.core.has_leader() {
-                true => self.core.leadership(),
-                false => Leadership::Nobody,
+            sleep(REVIEW_INTERVAL).await;
+            let Some(proposer) = proposer.upgrade() else {
+                return;
             };
-            match leader {
-                Leadership::Mine { .. } if let Some(wait) = self.wait_for_followers(last_sent) => {
-                    sleep(wait.min(RETRY_AFTER)).await;
-                }
-                Leadership::Mine { .. } if self.is_paced() => {
-                    // An entry that is lost with the leadership wakes nothing.
-                    drop(timeout(RETRY_AFTER, self.wake.notified()).await);
-                }
-                Leadership::Mine { term } => {
-                    if let Some(permit) = self.early_permit(term) {
-                        last_sent = Instant::now();
-                        if self.append(term, permit).await.is_none() {
-                            // Otherwise this would repeat until the previous entry is committed.
-                            self.pipeline.reset();
-                        }
-                        continue;
-                    }
-                    // An entry that cannot reach a quorum must not delay the refusal of queued
-                    // batches.
-                    let permit = tokio::select! {
-                        biased;
-                        permit = self.permit(last_sent) => permit,
-                        _ = leadership.changed() => continue,
-                    };
-                    if permit.share == FlightShare::Usual {
-                        self.linger().await;
-                    }
-                    last_sent = Instant::now();
-                    self.append(term, permit).await;
-                }
-                Leadership::Other { term, id, member } => {
-                    // Requests to a dead leader keep their permits.
-                    let permit = tokio::select! {
-                        biased;
-                        _ = leadership.changed() => continue,
-                        permit = self.forward_permit(last_sent) => permit,
-                    };
-                    last_sent = Instant::now();
-                    let jobs = self.take_for_request();
-                    let (forwarded, own): (Vec<_>, Vec<_>) =
-                        jobs.into_iter().partition(|job| job.term.is_some());
-                    refuse(forwarded);
-                    if !own.is_empty() {
-                        let leader = Arc::new(Leader { term, id, member });
-                        env::spawn(self.clone().forward(leader, own, Some(permit)));
-                    }
-                }
-                Leadership::Nobody => {
-                    self.expire_queued();
-                    tokio::select! {
-                        biased;
-                        _ = leadership.changed() => {}
-                        () = sleep(RETRY_AFTER) => {}
-                    }
-                }
-            }
+            proposer.deadlines.enforce();
         }
-    }
-
-    /// How long the next entry must wait, because followers lag or one is about to take over.
-    fn wait_for_followers(&self, last_sent: Instant) -> Option<Duration> {
-        if self.core.log.standing().is_handing_over() {
-            return Some(RETRY_AFTER);
-        }
-        let spacing = self.core.board.spacing();
-        if spacing.is_zero() {
-            return None;
-        }
-        Some(spacing.saturating_sub(last_sent.elapsed())).filter(|wait| !wait.is_zero())
-    }
-
-    /// A permit for scripts that run while the previous entry commits.
-    fn early_permit(&self, term: u64) -> Option<AppendPermit> {
-        Some(AppendPermit {
-            predecessors: Some(self.uncommitted_predecessors(term)?),
-            share: FlightShare::Usual,
-            entry: self.entries.try_acquire_usual()?,
-            uncommitted: None,
-        })
-    }
-
-    /// Puts back batches that were refused before they were appended.
-    fn try_again(&self, jobs: Vec<Job>) {
-        let (forwarded, own): (Vec<_>, Vec<_>) =
-            jobs.into_iter().partition(|job| job.term.is_some());
-        refuse(forwarded);
-        if own.is_empty() {
-            return;
-        }
-        let now = Instant::now();
-        let (held, expired): (Vec<_>, Vec<_>) =
-            own.into_iter().partition(|job| job.may_be_held(now));
-        refuse(expired);
-        *self.again_at.locked() = Some(now + RETRY_AFTER);
-        self.push_back_to_front(held);
-        self.wake.notify_one();
-    }
-}
-
-/// Answers batches that are kept out of the log: they did not happen.
-fn reject(jobs: Vec<Job>, error: &Reply) {
-    for job in jobs {
-        job.finish(Outcome::Rejected(error.clone()));
-    }
-}
-
-fn refuse(jobs: Vec<Job>) {
-    for job in jobs {
-        job.finish(Outcome::Refused);
     }
 }

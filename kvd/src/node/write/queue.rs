@@ -4,33 +4,65 @@
 //! entry takes a few long batches and then the short ones. If a short batch has already waited for a
 //! long one, the entry takes only short ones. Neither class can therefore starve.
 
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use derive_new::new;
 use kvd_core::lock::Locked as _;
 use kvd_core::resp::Reply;
 use kvd_core::work::ENTRY_WORK;
-use tokio::time::Instant;
+use tokio::sync::Notify;
+use tokio::time::{Instant, timeout_at};
 
-use super::heavy::{LongAllowance, LongEntry};
-use super::{ENTRY_BYTES_MAX, ENTRY_COMMANDS_MAX, Job, Outcome, Proposer, reject};
+use super::callers::Callers;
+use super::distance::Distance;
+use super::flight::FlightShare;
+use super::heavy::{LongAllowance, LongBatches, LongEntry};
+use super::job::{Job, Outcome, refuse, reject};
+use super::schedule::QueueSummary;
+use super::{ENTRY_BYTES_MAX, ENTRY_COMMANDS_MAX, RETRY_AFTER};
 use crate::admission::limits::{HIGH_DELAY, LARGE_BYTES, LONG_WRITE_TIME, LONG_WRITES_IN_FLIGHT};
-use crate::admission::{WaitQueue, WorkClass};
+use crate::admission::{Admission, WaitQueue, WorkClass};
+use crate::node::core::Core;
 use crate::outcome;
+use crate::raft::NodeId;
 use crate::raft::apply::costs::BatchKind;
 use crate::raft::apply::entries::outcome::{AppliedBatch, BatchOutcome};
 
-#[derive(Default)]
+/// The batches of all connections, and on the leader those that followers have forwarded.
+#[derive(new)]
 pub(super) struct JobQueue {
+    core: Arc<Core>,
+    admission: Arc<Admission>,
+    distance: Arc<Distance>,
+    callers: Arc<Callers>,
+    #[new(default)]
+    classes: Mutex<ClassQueues>,
+    #[new(default)]
+    long: Arc<LongBatches>,
+    /// The earliest time to retry refused batches.
+    #[new(default)]
+    retry_at: Mutex<Option<Instant>>,
+    /// An arrival wakes the dispatcher only from this length on, because a wake-up crosses threads.
+    #[new(default)]
+    wake_length: AtomicUsize,
+    #[new(default)]
+    wake: Notify,
+}
+
+#[derive(Default)]
+struct ClassQueues {
     short: WaitQueue<Job>,
     long: WaitQueue<Job>,
 }
 
-impl JobQueue {
-    pub(super) fn len(&self) -> usize {
+impl ClassQueues {
+    fn len(&self) -> usize {
         self.short.len() + self.long.len()
     }
 
-    pub(super) fn iter(&self) -> impl Iterator<Item = &Job> + Clone {
+    fn iter(&self) -> impl Iterator<Item = &Job> {
         self.long.iter().chain(self.short.iter())
     }
 
@@ -55,7 +87,7 @@ struct Selection {
     work: u64,
 }
 
-impl Proposer {
+impl JobQueue {
     pub(super) fn push(&self, job: Job) {
         self.push_all([job]);
     }
@@ -64,18 +96,105 @@ impl Proposer {
         for job in jobs.as_mut() {
             self.classify(job);
         }
-        let mut queue = self.queue.locked();
+        let mut queue = self.classes.locked();
         for job in jobs {
             self.enqueue(&mut queue, job);
         }
         let waiting = queue.len();
         drop(queue);
-        self.lingering.pushed(waiting);
-        self.wake.notify_one();
+        self.callers.arrived(waiting);
+        if waiting >= self.wake_length.load(Ordering::SeqCst) {
+            self.wake.notify_one();
+        }
+    }
+
+    /// Waits until a batch is queued. It may return earlier.
+    pub(super) async fn wait_for_first(&self) {
+        self.wait_until_queued(1).await;
+    }
+
+    /// Waits until `batches` are queued, or else until `end`. It may return earlier.
+    pub(super) async fn wait_for_length(&self, batches: usize, end: Instant) {
+        drop(timeout_at(end, self.wait_until_queued(batches)).await);
+        self.wake_length.store(0, Ordering::SeqCst);
+    }
+
+    /// Waits until a batch has arrived or a long entry has ended since the last wait, or else until `end`.
+    pub(super) async fn wait_for_change(&self, end: Instant) {
+        self.wake_length.store(0, Ordering::SeqCst);
+        drop(timeout_at(end, self.wake.notified()).await);
+    }
+
+    async fn wait_until_queued(&self, batches: usize) {
+        self.wake_length.store(batches, Ordering::SeqCst);
+        // Checked after the length is published, so that no wake-up is lost.
+        if self.len() < batches {
+            self.wake.notified().await;
+        }
+    }
+
+    /// `None` if it is empty.
+    pub(super) fn summary(&self, share_of: fn(&Job) -> FlightShare) -> Option<QueueSummary> {
+        let queue = self.classes.locked();
+        let mut summary = QueueSummary {
+            batches: queue.len(),
+            commands: 0,
+            bytes: 0,
+            has_scripts: false,
+            share: FlightShare::SMALLEST,
+        };
+        for job in queue.iter() {
+            summary.commands += job.group.len();
+            summary.bytes += job.group.bytes();
+            summary.has_scripts |= job.has_scripts;
+            summary.share = summary.share.max(share_of(job));
+        }
+        (summary.batches > 0).then_some(summary)
+    }
+
+    /// Puts back batches that were refused before they were appended.
+    pub(super) fn try_again(&self, jobs: Vec<Job>) {
+        let (forwarded, own): (Vec<_>, Vec<_>) =
+            jobs.into_iter().partition(|job| job.term.is_some());
+        refuse(forwarded);
+        if own.is_empty() {
+            return;
+        }
+        let now = Instant::now();
+        let (held, expired): (Vec<_>, Vec<_>) =
+            own.into_iter().partition(|job| job.may_be_held(now));
+        refuse(expired);
+        *self.retry_at.locked() = Some(now + RETRY_AFTER);
+        self.push_back_to_front(held);
+    }
+
+    /// The earliest time to retry the batches that were refused since the last call.
+    pub(super) fn take_retry_time(&self) -> Option<Instant> {
+        self.retry_at.locked().take()
+    }
+
+    /// Marks the ticket of a forwarded batch, and returns whether the batch is still queued.
+    pub(super) fn mark_client(&self, origin: NodeId, sequence: u64, is_cancelled: bool) -> bool {
+        let queue = self.classes.locked();
+        let job = queue
+            .iter()
+            .find(|job| job.group.origin == origin && job.group.sequence == sequence);
+        let Some(client) = job.and_then(|job| job.ticket.cancellation.as_ref()) else {
+            return false;
+        };
+        if is_cancelled {
+            client.cancel();
+        } else {
+            client.close();
+        }
+        true
     }
 
     pub(super) fn push_back_to_front(&self, jobs: Vec<Job>) {
-        let mut queue = self.queue.locked();
+        if jobs.is_empty() {
+            return;
+        }
+        let mut queue = self.classes.locked();
         for mut job in jobs.into_iter().rev() {
             if job.group.is_heavy && job.ticket.class == WorkClass::Short {
                 job.ticket.class = WorkClass::Long;
@@ -84,6 +203,8 @@ impl Proposer {
                 queue.of(job.ticket.class).put_back(job);
             }
         }
+        drop(queue);
+        self.wake.notify_one();
     }
 
     /// Takes the batches of the leader's next entry.
@@ -99,9 +220,14 @@ impl Proposer {
         jobs
     }
 
+    /// Counts the long batches of an entry until it is settled. `None` if all `jobs` are short.
+    pub(super) fn begin_entry(&self, jobs: &[Job]) -> Option<LongEntry> {
+        self.long.begin_entry(jobs)
+    }
+
     /// Whether all queued batches have to wait for the long ones in flight.
     pub(super) fn is_paced(&self) -> bool {
-        let queue = self.queue.locked();
+        let queue = self.classes.locked();
         queue.short.is_empty()
             && queue
                 .long
@@ -109,13 +235,17 @@ impl Proposer {
                 .is_some_and(|next| !self.long_allowance().admits(next))
     }
 
+    pub(super) fn len(&self) -> usize {
+        self.classes.locked().len()
+    }
+
     pub(super) fn is_empty(&self) -> bool {
-        self.queue.locked().len() == 0
+        self.len() == 0
     }
 
     /// Removes the queued batches for which `leaves` holds.
-    pub(super) fn extract_queued(&self, mut leaves: impl FnMut(&mut Job) -> bool) -> Vec<Job> {
-        let mut queue = self.queue.locked();
+    pub(super) fn extract(&self, mut leaves: impl FnMut(&mut Job) -> bool) -> Vec<Job> {
+        let mut queue = self.classes.locked();
         queue
             .both()
             .into_iter()
@@ -124,9 +254,9 @@ impl Proposer {
     }
 
     /// Applies the rules of admission control, and reports the queue's state.
-    pub(super) fn review_queue(&self) {
+    pub(super) fn review(&self) {
         let has_leader = self.core.has_leader();
-        let mut queue = self.queue.locked();
+        let mut queue = self.classes.locked();
         for class in queue.both() {
             if !has_leader {
                 class.excuse_delay();
@@ -171,16 +301,13 @@ impl Proposer {
                 deferred.push(job);
             }
         }
-        if !deferred.is_empty() {
-            self.push_back_to_front(deferred);
-            self.wake.notify_one();
-        }
+        self.push_back_to_front(deferred);
         let Some(long) = long else { return };
         long.end(fitted);
         // The queue advances, so its batches have not been waiting for a leader.
         let hold_until = Instant::now() + self.core.settings.hold;
         for job in self
-            .queue
+            .classes
             .locked()
             .both()
             .into_iter()
@@ -204,7 +331,7 @@ impl Proposer {
         }
     }
 
-    fn enqueue(&self, queue: &mut JobQueue, job: Job) {
+    fn enqueue(&self, queue: &mut ClassQueues, job: Job) {
         if job.ticket.class == WorkClass::Long && self.must_go_alone(&job, queue.long.delay()) {
             job.finish(Outcome::SendAlone);
         } else if let Some(refused) = queue.of(job.ticket.class).push(job) {
@@ -221,7 +348,7 @@ impl Proposer {
     }
 
     fn take(&self, allowance: impl FnOnce() -> LongAllowance) -> Vec<Job> {
-        let mut queue = self.queue.locked();
+        let mut queue = self.classes.locked();
         if self.core.machine.costs().has_long_kinds() {
             // The first of a burst may have executed since the others arrived.
             for job in queue.both().into_iter().flat_map(WaitQueue::iter_mut) {
@@ -243,7 +370,7 @@ impl Proposer {
         selection.jobs
     }
 
-    fn is_turn_of_long(&self, queue: &JobQueue) -> bool {
+    fn is_turn_of_long(&self, queue: &ClassQueues) -> bool {
         let Some(next) = queue.long.peek() else {
             return false;
         };

@@ -6,19 +6,24 @@
 //! A slow script must not delay the other batches of its entry or of its forwarded request. Those
 //! after it return to the queue. If others depend on its end, it is cancelled and starts again alone.
 
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use derive_new::new;
+use kvd_core::lock::Locked as _;
 use kvd_core::planted;
 use kvd_core::resp::Reply;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout, timeout_at};
 
-use super::flight::FlightShare;
-use super::{AppendPermit, Job, Outcome, reject};
+use super::append::AppendPermit;
+use super::flight::{Flight, FlightShare};
+use super::job::{Job, Outcome, refuse, reject};
+use super::pipeline::Pipeline;
+use super::queue::JobQueue;
+use super::runner::ScriptRunner;
 use crate::env::Watched as _;
-use crate::node::core::Leadership;
-use crate::node::write::Proposer;
+use crate::node::core::{Core, Leadership};
 use crate::raft::apply::entries::batch::resets_time;
 use crate::raft::apply::entries::executor::Stop;
 use crate::raft::apply::scripts::rehearsal::{PreparedEntry, RehearsalControl};
@@ -27,12 +32,27 @@ use crate::raft::entry::{EntryHeader, Group};
 /// A batch that still runs this long after its entry began is slow.
 const SLOW_AFTER: Duration = Duration::from_millis(250);
 
+/// Runs the scripts of one entry at a time.
+#[derive(new)]
+pub(super) struct ScriptStage {
+    #[new(value = "Pipeline::new(core.clone())")]
+    pipeline: Pipeline,
+    core: Arc<Core>,
+    runner: ScriptRunner,
+    queue: Arc<JobQueue>,
+    flight: Arc<Flight>,
+    #[new(default)]
+    clock: ScriptClock,
+    #[new(default)]
+    parked: Parked,
+}
+
 /// When the scripts of the next entry began, while they run.
 #[derive(Default)]
-pub(super) struct ScriptClock(watch::Sender<Option<Instant>>);
+struct ScriptClock(watch::Sender<Option<Instant>>);
 
 impl ScriptClock {
-    pub(super) fn elapsed(&self) -> Option<Duration> {
+    fn elapsed(&self) -> Option<Duration> {
         self.0.current().map(|began| began.elapsed())
     }
 }
@@ -60,29 +80,78 @@ impl Drop for Run<'_> {
     }
 }
 
+/// Batches whose scripts run while an earlier entry is not committed. The sync of that entry may
+/// block the proposer's thread, so they wait where their deadlines are enforced.
+#[derive(Default)]
+struct Parked(Mutex<Option<Vec<Job>>>);
+
+impl Parked {
+    /// Parks `jobs` until `wait` ends, and returns whether they are back. If one is overdue
+    /// meanwhile, all are refused.
+    async fn during(&self, jobs: &mut Vec<Job>, wait: impl Future<Output = ()>) -> bool {
+        *self.0.locked() = Some(std::mem::take(jobs));
+        wait.await;
+        *jobs = self.0.locked().take().unwrap_or_default();
+        !jobs.is_empty()
+    }
+
+    fn expire(&self, is_overdue: impl Fn(&Job) -> bool) {
+        if let Some(jobs) = &mut *self.0.locked()
+            && jobs.iter().any(is_overdue)
+        {
+            refuse(std::mem::take(jobs));
+        }
+    }
+
+    /// The wait ends before a script counts as slow, so a longer one is a stalled sync.
+    fn is_waiting(&self) -> bool {
+        self.0.locked().is_some()
+    }
+}
+
 fn any(jobs: &[Job]) -> bool {
     jobs.iter().any(|job| job.has_scripts)
 }
 
-impl Proposer {
+impl ScriptStage {
+    pub(super) fn pipeline(&self) -> &Pipeline {
+        &self.pipeline
+    }
+
+    /// How long the scripts of the next entry have been holding it up.
+    pub(super) fn running_time(&self) -> Option<Duration> {
+        self.clock.elapsed().filter(|_| !self.parked.is_waiting())
+    }
+
+    /// The BUSY error, if scripts that have run for `time` cause it.
+    pub(super) fn busy_after(&self, time: Duration) -> Option<Reply> {
+        self.runner.scripts().running.busy_after(time)
+    }
+
+    /// Refuses the batches that wait for the previous entry's commit, if one of them is overdue.
+    pub(super) fn expire_parked(&self, is_overdue: impl Fn(&Job) -> bool) {
+        self.parked.expire(is_overdue);
+    }
+
     /// Takes the jobs of the next entry, and tells whether they have scripts. Those need the state after
     /// the whole log. Unless `permit` has or can get the predecessors for that, it first waits until the
     /// log is applied, and takes nothing if `term` ends meanwhile.
     pub(super) async fn take_jobs(&self, term: u64, permit: &mut AppendPermit) -> (Vec<Job>, bool) {
-        let mut jobs = self.take_for_entry();
+        let mut jobs = self.queue.take_for_entry();
         // They have arrived after the permit was chosen.
-        if permit.share < FlightShare::Usual && permit.share < FlightShare::of_entry(jobs.iter()) {
-            self.push_back_to_front(jobs);
+        let exceeds_permit = |job: &Job| permit.share < FlightShare::in_entry(job);
+        if permit.share < FlightShare::Usual && jobs.iter().any(exceeds_permit) {
+            self.queue.push_back_to_front(jobs);
             return (Vec::new(), false);
         }
         if !any(&jobs) {
             return (jobs, false);
         }
         if permit.predecessors.is_none() {
-            permit.predecessors = self.committed_predecessors(term);
+            permit.predecessors = self.pipeline.committed_predecessors(term);
         }
         if permit.predecessors.is_none() {
-            self.push_back_to_front(jobs);
+            self.queue.push_back_to_front(jobs);
             let (mut progress, mut leadership) =
                 (self.core.machine.progress(), self.core.leadership_changes());
             let last = self.core.log.stats().last_index;
@@ -91,20 +160,19 @@ impl Proposer {
                 _ = leadership.wait_for(|now| *now != Leadership::Mine { term }) => return (Vec::new(), false),
                 _ = progress.wait_for(|progress| progress.index >= last) => {}
             }
-            jobs = self.take_for_entry();
+            jobs = self.queue.take_for_entry();
         }
         // A reset acts at the start of its entry, so it must not be among batches that may be deferred.
         if let Some(reset) = jobs.iter().position(|job| resets_time(&job.group)) {
-            self.push_back_to_front(jobs.split_off(reset.max(1)));
+            self.queue.push_back_to_front(jobs.split_off(reset.max(1)));
         }
         let scripted = any(&jobs);
         (jobs, scripted)
     }
 
-    /// Waits for the scripts that are running now, and returns how long that took. An entry that is
-    /// appended meanwhile would void their results.
-    pub(in crate::node) async fn wait_for_scripts(&self) -> Duration {
-        let (began, mut clock) = (Instant::now(), self.script_clock.0.subscribe());
+    /// Waits for the scripts that are running now, and returns how long that took.
+    pub(super) async fn wait_for_running(&self) -> Duration {
+        let (began, mut clock) = (Instant::now(), self.clock.0.subscribe());
         let running = clock.current();
         drop(clock.wait_for(|now| now.is_none() || *now != running).await);
         began.elapsed()
@@ -121,7 +189,7 @@ impl Proposer {
         permit: &mut AppendPermit,
     ) -> Option<(PreparedEntry, Duration)> {
         let (run, kills) = (
-            Run::start(&self.script_clock),
+            Run::start(&self.clock),
             self.runner.scripts().running.kills(),
         );
         let slow_at = Instant::now() + SLOW_AFTER;
@@ -142,24 +210,25 @@ impl Proposer {
             let mut result = None;
             let both = async {
                 result = Some(timeout_at(slow_at, &mut work).await);
-                let committed = self.uncommitted.acquire(FlightShare::Usual);
+                let committed = self.flight.take_after_commits();
                 permit.uncommitted = timeout_at(slow_at, committed).await.ok();
             };
             let is_wanted = self.parked.during(jobs, both).await;
             let obstacle = match (&permit.predecessors, &permit.uncommitted) {
                 (_, Some(_)) if is_wanted && planted!("stale_scripts") => None,
-                (Some(predecessors), Some(_)) if is_wanted => self.obstacle(predecessors),
+                (Some(predecessors), Some(_)) if is_wanted => self.pipeline.obstacle(predecessors),
                 _ => Some("the previous entry is not committed"),
             };
             if let Some(reason) = obstacle {
                 tracing::debug!(reason, "discarded the results of scripts");
-                self.push_back_to_front(std::mem::take(jobs));
+                self.queue.push_back_to_front(std::mem::take(jobs));
                 return None;
             }
             result?
         };
         if result.is_err() {
-            self.push_back_to_front(jobs.split_off(run.control.close()));
+            self.queue
+                .push_back_to_front(jobs.split_off(run.control.close()));
             // A script that was killed must not start again.
             if (jobs.len() > 1 || jobs[0].shares_response)
                 && self.runner.scripts().running.kills() == kills
@@ -183,7 +252,7 @@ impl Proposer {
                 job.hold_until = Instant::now() + self.core.settings.hold;
             }
             let Some(finished) = finished else {
-                self.try_again(std::mem::take(jobs));
+                self.queue.try_again(std::mem::take(jobs));
                 return None;
             };
             result = finished;
@@ -196,11 +265,12 @@ impl Proposer {
                 for job in alone {
                     job.finish(Outcome::SendAlone);
                 }
-                self.push_back_to_front(rest);
+                self.queue.push_back_to_front(rest);
                 return Some((prepared, took)).filter(|_| !jobs.is_empty());
             }
             Ok(Some((Ok(prepared), took))) => {
-                self.push_back_to_front(jobs.split_off(prepared.groups.len().max(1)));
+                self.queue
+                    .push_back_to_front(jobs.split_off(prepared.groups.len().max(1)));
                 if !prepared.groups.is_empty() {
                     return Some((prepared, took));
                 }
@@ -228,7 +298,7 @@ impl Proposer {
         };
         let (failed, others) = jobs.drain(..).partition(|job| job.has_scripts);
         reject(failed, &Reply::error(error));
-        self.push_back_to_front(others);
+        self.queue.push_back_to_front(others);
         None
     }
 }

@@ -20,7 +20,7 @@ use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep};
 
 use super::forward::Leader;
-use super::{Job, Outcome};
+use super::job::{Job, Outcome};
 use crate::admission::Cancellation;
 use crate::admission::limits::WAKE_INTERVAL;
 use crate::node::core::Core;

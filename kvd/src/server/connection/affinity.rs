@@ -5,7 +5,7 @@
 //! moves to the Raft thread while it sends only a few short writes at a time. It moves back before
 //! any other request, and as soon as another client is active.
 //!
-//! With it, one client gets 13% more SETs from a sole member, and 3% more from three.
+//! With it, one client gets about a sixth more SETs from a sole member on a local disk.
 
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
