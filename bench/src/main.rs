@@ -91,6 +91,9 @@ struct Args {
     /// zones, commits, costs and most cliffs]
     #[arg(long, value_name = "DIR")]
     dir: Option<PathBuf>,
+    /// Data directories for the second and third node of a cluster, on disks of their own
+    #[arg(long, value_name = "DIR,DIR", value_delimiter = ',')]
+    follower_dirs: Vec<PathBuf>,
     /// A folder with kvd and its plugins, instead of building them
     #[arg(long, value_name = "DIR")]
     built: Option<PathBuf>,
@@ -203,10 +206,19 @@ fn benchmark(args: &Args) -> Result<bool> {
     let parent = args.dir.clone().map_or_else(programs::target, Ok)?;
     fs::create_dir_all(&parent)?;
     let dir = RunDir::new(&fs::canonicalize(parent)?)?;
+    let mut follower_dirs = Vec::new();
+    for parent in &args.follower_dirs {
+        fs::create_dir_all(parent)?;
+        follower_dirs.push(RunDir::new(&fs::canonicalize(parent)?)?);
+    }
     let mut setup = Setup {
         built,
         baseline,
         dir: dir.path().to_owned(),
+        follower_dirs: follower_dirs
+            .iter()
+            .map(|dir| dir.path().to_owned())
+            .collect(),
         engine: args.engine.clone(),
         peer: programs::REDIS.to_owned(),
         control: peer::control(args.peer.as_deref()).to_owned(),

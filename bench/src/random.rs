@@ -23,6 +23,7 @@ impl Random {
 /// overweights the first rank by a tenth.
 pub(crate) struct Zipf {
     keys: u64,
+    exponent: f64,
     /// The density's antiderivative at the ends of the range.
     bounds: [f64; 2],
 }
@@ -34,8 +35,17 @@ impl Zipf {
     const SCATTER: u64 = 2_654_435_761;
 
     pub(crate) fn new(keys: u64) -> Self {
-        let bounds = [0.5, keys as f64 + 0.5].map(|rank| rank.powf(1.0 - Self::EXPONENT));
-        Zipf { keys, bounds }
+        Zipf::with_exponent(keys, Self::EXPONENT)
+    }
+
+    /// `exponent` must be below 1.
+    pub(crate) fn with_exponent(keys: u64, exponent: f64) -> Self {
+        let bounds = [0.5, keys as f64 + 0.5].map(|rank| rank.powf(1.0 - exponent));
+        Zipf {
+            keys,
+            exponent,
+            bounds,
+        }
     }
 
     /// A key's number, below `keys`.
@@ -48,7 +58,7 @@ impl Zipf {
         const STEPS: u64 = 1 << 53;
         let [low, high] = self.bounds;
         let uniform = low + (high - low) * random.below(STEPS) as f64 / STEPS as f64;
-        (uniform.powf(1.0 / (1.0 - Self::EXPONENT)) + 0.5) as u64
+        (uniform.powf(1.0 / (1.0 - self.exponent)) + 0.5) as u64
     }
 }
 

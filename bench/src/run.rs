@@ -5,8 +5,9 @@ use std::time::{Duration, Instant};
 use anyhow::Result;
 
 use crate::methods::{
-    budget, cold, costs, distant, documents, engine_share, engines, heavy, import, large_reply,
-    larger, latency, many_keys, memory, overload, queue, rates, ready, restore, shards, size,
+    budget, cloud, cold, costs, distant, documents, engine_share, engines, heavy, import,
+    large_reply, larger, latency, many_keys, memory, overload, queue, rates, ready, restore,
+    shards, size,
 };
 use crate::report::Outcome;
 use crate::rows::{Many, Method, Row};
@@ -67,6 +68,9 @@ fn measure(row: &Row, pool: &mut Pool, setup: &Setup) -> Result<Outcome> {
         Method::Many(Many::Ready, baseline) => ready::measure_many(row, baseline, pool, setup),
         Method::Larger(engine) => larger::measure(row, engine, setup),
         Method::Cold(nodes, engine) => cold::measure(row, nodes, engine, setup),
+        Method::Cloud(nodes, figure, baseline) => {
+            cloud::measure(row, nodes, figure, baseline, setup)
+        }
         Method::Engine(nodes, engine) => engines::measure(row, nodes, engine, setup),
         Method::Distant(load) => distant::measure(row, load, pool, setup),
         Method::Overload(command) => overload::measure(row, command, setup),

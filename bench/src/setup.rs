@@ -21,6 +21,8 @@ pub(crate) struct Setup {
     pub baseline: Option<PathBuf>,
     /// Where the servers keep their data.
     pub dir: PathBuf,
+    /// Where the second and third node keep theirs, if not beside the first.
+    pub follower_dirs: Vec<PathBuf>,
     /// The engine of the rows that name none.
     pub engine: String,
     /// The Redis or Valkey executable that kvd is compared with.

@@ -31,7 +31,7 @@ const CACHED_KEYS: u64 = 1000;
 const FILL_PASSES_MAX: u32 = 5;
 
 /// What kvd logs about a hung disk.
-const HANG_MESSAGE: &str = "the disk hangs";
+pub(super) const HANG_MESSAGE: &str = "the disk hangs";
 
 /// The figure is the worst p99 of the light client, in ms.
 pub(crate) fn measure(

@@ -1,6 +1,7 @@
 //! The ways to measure a row.
 
 pub(crate) mod budget;
+pub(crate) mod cloud;
 pub(crate) mod cold;
 pub(crate) mod costs;
 pub(crate) mod distant;

@@ -1,6 +1,7 @@
 //! The benchmark rows: workload, baseline and target.
 
 mod capacity;
+mod cloud;
 mod costs;
 mod data_types;
 mod distant;
@@ -12,12 +13,13 @@ mod table;
 
 use serde::{Deserialize, Serialize};
 
+use crate::methods::cloud::CloudFigure;
 use crate::methods::costs::Costs;
 use crate::methods::distant::Distant;
 use crate::methods::heavy::Heavy;
 use crate::methods::shards::Figure;
 use crate::methods::{self, size};
-use crate::systems::{Kind, Spec};
+use crate::systems::{Kind, Profile, Spec};
 use crate::work::{Requests, Work};
 
 /// The main table.
@@ -39,6 +41,7 @@ pub(crate) const SETS: &[(&str, &[Row])] = &[
     ("keys", capacity::KEYS),
     ("larger", capacity::LARGER),
     ("cold", capacity::COLD),
+    ("cloud", cloud::ROWS),
     ("engines", engines::SHIPPED),
     ("plugin", engines::PLUGIN),
     ("replicated", strings::REPLICATED),
@@ -108,6 +111,8 @@ pub(crate) enum Method {
     LargeReply,
     /// This many nodes whose reads wait for the disk, beside Kvrocks.
     Cold(u8, &'static str),
+    /// This many nodes under a cache's load, beside this baseline.
+    Cloud(u8, CloudFigure, Spec),
     /// This many nodes under writes that exceed their budget, for the table of engines.
     Engine(u8, Option<&'static str>),
     /// Three distant members, beside the control and etcd.
@@ -203,6 +208,11 @@ impl Row {
             }
             Method::Resident(baseline) => *baseline = Spec::KVD.of_baseline_build(),
             Method::Many(_, baseline) => *baseline = Spec::KVD_MANY.of_baseline_build(),
+            Method::Cloud(nodes, _, baseline) => {
+                *baseline = Spec::kvd(*nodes, Profile::Backups)
+                    .empty()
+                    .of_baseline_build();
+            }
             Method::Costs(_, baseline) => *baseline = Spec::KVD.empty().of_baseline_build(),
             _ => return self,
         }
@@ -300,9 +310,10 @@ impl Method {
             Method::Rates(rates) => Some(rates.theirs.0.kind),
             Method::Latency | Method::Tail(_) => Some(Spec::ETCD3.kind),
             Method::Memory => Some(Spec::PEER.kind),
-            Method::Resident(baseline) | Method::Many(_, baseline) | Method::Costs(_, baseline) => {
-                Some(baseline.kind)
-            }
+            Method::Resident(baseline)
+            | Method::Many(_, baseline)
+            | Method::Cloud(_, _, baseline)
+            | Method::Costs(_, baseline) => Some(baseline.kind),
             _ => None,
         }
     }

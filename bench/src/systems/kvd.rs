@@ -47,7 +47,7 @@ impl Kvd {
     /// Starts `nodes` nodes with an engine and more flags, and makes a cluster of them.
     pub(crate) fn start(setup: &Setup, nodes: u8, engine: &str, flags: &[String]) -> Result<Self> {
         let nodes = (0..nodes)
-            .map(|n| Node::new(setup, format!("node{n}"), engine, flags))
+            .map(|n| Node::new(setup, n, engine, flags))
             .collect::<Result<_>>()?;
         let mut kvd = Kvd { nodes };
         for node in &mut kvd.nodes {
@@ -147,9 +147,12 @@ impl Kvd {
 }
 
 impl Node {
-    fn new(setup: &Setup, name: String, engine: &str, flags: &[String]) -> Result<Self> {
+    fn new(setup: &Setup, number: u8, engine: &str, flags: &[String]) -> Result<Self> {
         let (port, raft_port) = (free_port()?, free_port()?);
-        let dir = setup.dir.join(format!("kvd-{port}"));
+        let name = format!("node{number}");
+        let follower = usize::from(number).checked_sub(1);
+        let parent = follower.and_then(|follower| setup.follower_dirs.get(follower));
+        let dir = parent.unwrap_or(&setup.dir).join(format!("kvd-{port}"));
         let mut command = setup.server(setup.built.join("kvd"));
         let link = setup.link(raft_port)?;
         if let Some(link) = &link {

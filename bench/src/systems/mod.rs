@@ -240,6 +240,29 @@ impl System {
         usage::wait_until_idle(&self.processes())
     }
 
+    /// `kill -9` of every node of kvd, or of the peer.
+    pub(crate) fn kill(&mut self) {
+        match &mut self.server {
+            Server::Kvd { kvd, .. } => kvd.nodes().iter_mut().for_each(Node::kill),
+            Server::Redis(redis) => redis.kill(),
+            Server::Etcd(_) => unreachable!("no row kills etcd"),
+        }
+    }
+
+    /// Starts the killed servers again, and waits until they answer a read.
+    pub(crate) fn restart(&mut self) -> Result<()> {
+        match &mut self.server {
+            Server::Kvd { kvd, .. } => {
+                kvd.nodes().iter_mut().try_for_each(Node::spawn)?;
+                kvd.nodes()
+                    .iter_mut()
+                    .try_for_each(|node| node.answers(&["GET", "key"]))
+            }
+            Server::Redis(redis) => redis.restart().map(drop),
+            Server::Etcd(_) => unreachable!("no row kills etcd"),
+        }
+    }
+
     /// The process ids of its servers.
     pub(crate) fn processes(&self) -> Vec<u32> {
         match &self.server {

@@ -134,7 +134,17 @@ impl Redis {
 
     /// `kill -9`. Returns the time from the next start until it answers.
     pub(crate) fn crash(&mut self) -> Result<Duration> {
+        self.kill();
+        self.restart()
+    }
+
+    /// `kill -9`.
+    pub(crate) fn kill(&mut self) {
         self.process.kill();
+    }
+
+    /// Starts it again, and returns the time until it answers.
+    pub(crate) fn restart(&mut self) -> Result<Duration> {
         let began = Instant::now();
         self.process = Process::start(&mut self.command)?;
         self.ready()?;

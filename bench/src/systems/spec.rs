@@ -59,6 +59,8 @@ pub(crate) enum Profile {
     Tls,
     /// An archive in a directory on the same disk.
     Archive,
+    /// A directory for BGSAVE on the same disk.
+    Backups,
 }
 
 impl Spec {
@@ -167,6 +169,7 @@ impl Profile {
                 // So that a turn contains its own cost, and leaves none for the next.
                 "--archive-max-lag=1s".to_owned(),
             ],
+            Profile::Backups => vec![format!("--backup-dir={}/backups", setup.dir.display())],
             Profile::Tls => {
                 certificates::create(&setup.dir)?;
                 let dir = setup.dir.display();
