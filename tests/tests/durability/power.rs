@@ -33,6 +33,8 @@ pub(crate) struct Disk {
     synced: HashMap<PathBuf, Synced>,
     /// Files whose directory entries were synced.
     named: HashSet<PathBuf>,
+    /// No sector of the unsynced data survives.
+    keeps_no_sector: bool,
 }
 
 #[derive(Clone, Copy)]
@@ -97,6 +99,15 @@ impl Disk {
         fs::write(notes, lines).unwrap();
     }
 
+    /// A disk that keeps none of its unsynced sectors. A log then ends at its last true sync, and does
+    /// not show that later syncs were skipped.
+    pub(crate) fn keeping_no_sector(self) -> Self {
+        Disk {
+            keeps_no_sector: true,
+            ..self
+        }
+    }
+
     /// Discards the unsynced data of the files under `dir`, and returns how many bytes were lost.
     pub(crate) fn lose(&self, dir: &Path, engine: &Path) -> u64 {
         let mut lost = 0;
@@ -132,8 +143,15 @@ impl Disk {
             if keep.length < now.length {
                 file.set_len(keep.length as u64).unwrap();
             }
-            let has_marks = contents.starts_with(b"kvdF");
-            for part in lost_parts(keep.used..now.used.min(keep.length), has_marks) {
+            let unsynced = keep.used..now.used.min(keep.length);
+            // Without flush marks the log writes no long flush over zeros, so that is lost whole.
+            let is_appended = !contents.starts_with(b"kvdF") && unsynced.len() > 16 << 10;
+            let parts = if self.keeps_no_sector || is_appended {
+                vec![unsynced]
+            } else {
+                lost_sectors(unsynced)
+            };
+            for part in parts {
                 file.write_all_at(&vec![0; part.len()], part.start as u64)
                     .unwrap();
             }
@@ -142,12 +160,8 @@ impl Disk {
     }
 }
 
-/// The lost ranges of an unsynced write over preallocated zeros: any of its sectors. Without flush
-/// marks the log writes no long flush over zeros, so such a flush is lost whole.
-fn lost_parts(unsynced: Range<usize>, has_marks: bool) -> Vec<Range<usize>> {
-    if !has_marks && unsynced.len() > 16 << 10 {
-        return vec![unsynced];
-    }
+/// The lost ranges of an unsynced write over preallocated zeros: any of its sectors.
+fn lost_sectors(unsynced: Range<usize>) -> Vec<Range<usize>> {
     let mut random = StdRng::seed_from_u64(unsynced.end as u64);
     let (mut from, mut parts) = (unsynced.start, Vec::new());
     while from < unsynced.end {
@@ -283,8 +297,6 @@ fn ignored_syncs_are_detected_as_lost_writes() {
     let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
     let mut powered = powered(temp.path(), "memory");
-    // With flush marks, the node would find the damage and refuse to start.
-    powered.node.set_env("KVD_MAX_FEATURE_LEVEL", Some("12"));
     let acknowledged = Acknowledged::default();
     powered.node.start();
     kill_while_writing(&mut powered.node, &acknowledged);
@@ -293,7 +305,8 @@ fn ignored_syncs_are_detected_as_lost_writes() {
     powered.node.start();
     assert_eq!(acknowledged.missing(&powered.node), 0);
     kill_while_writing(&mut powered.node, &acknowledged);
-    let lost = Disk::read(&powered.notes).lose(&powered.node.dir, &powered.engine);
+    let disk = Disk::read(&powered.notes).keeping_no_sector();
+    let lost = disk.lose(&powered.node.dir, &powered.engine);
     assert!(lost > 0, "nothing was unsynced");
     powered.node.set_env("KVD_POWER_LIE", None);
     powered.node.start();

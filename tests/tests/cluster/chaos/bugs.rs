@@ -3,13 +3,13 @@
 use std::sync::Mutex;
 use std::time::Duration;
 
-use kvd::resp::Reply;
 use kvd_tests::{Node, pause, shared, until};
 
 use super::clients::{Plant, Shared};
 use super::cluster::Cluster;
 use super::report::Report;
 use super::{read_all, work};
+use crate::durability::power::Disk;
 
 /// Three members on volatile engines, so that only the logs can restore the data.
 const ENGINES: [&str; 3] = ["memory", "memory", "memory"];
@@ -79,16 +79,6 @@ fn the_checker_detects_ignored_syncs_after_a_power_loss() {
         cluster.nodes[n].set_env("KVD_POWER_LIE", Some("1"));
     }
     cluster.settle();
-    // Of less unsynced data, a power loss keeps random sectors. A member could then remember a commit
-    // that the others have lost, and would exit.
-    let filler = "x".repeat(20_000);
-    for node in &cluster.nodes {
-        until("the member has the filler", || {
-            let stored = node.client().try_call(&["SET", "filler", &filler]);
-            let seen = node.client().try_call(&["EXISTS", "filler"]);
-            matches!((stored, seen), (Ok(Reply::Ok), Ok(Reply::Int(1))))
-        });
-    }
     work(&shared, 1, || {
         pause(
             "writes accumulate before the power loss",
@@ -98,7 +88,8 @@ fn the_checker_detects_ignored_syncs_after_a_power_loss() {
             cluster.kill(n);
         }
         for n in 0..3 {
-            cluster.lose_power(n);
+            // A member that kept some sectors would find its log damaged, and would not start.
+            cluster.lose_power_on(n, Disk::keeping_no_sector);
             cluster.nodes[n].set_env("KVD_POWER_LIE", None);
         }
         cluster.settle();

@@ -113,6 +113,11 @@ impl Cluster<'_> {
 
     /// Simulates a power loss, which discards the member's unsynced data.
     pub(super) fn lose_power(&mut self, n: usize) {
+        self.lose_power_on(n, |disk| disk);
+    }
+
+    /// Loses the power of a member whose disk behaves as `adjust` makes it.
+    pub(super) fn lose_power_on(&mut self, n: usize, adjust: fn(Disk) -> Disk) {
         self.kill(n);
         let dir = &self.nodes[n].dir;
         // A wiped member may not have restarted yet.
@@ -120,7 +125,7 @@ impl Cluster<'_> {
             return;
         }
         let notes = self.beside(n, "notes");
-        let lost = Disk::read(&notes).lose(dir, &dir.join("groups/0/engine"));
+        let lost = adjust(Disk::read(&notes)).lose(dir, &dir.join("groups/0/engine"));
         Disk::note_all(&notes, dir);
         let mut report = self.report.lock().unwrap();
         report.happened("bytes lost in power losses", lost);
