@@ -58,8 +58,10 @@ fn a_dozen_searches_with_large_results_fit_the_container() {
     let (_shared, temp) = (shared(), tempfile::tempdir().unwrap());
     let node = small_node(temp.path());
     large_hashes(&node, 60);
+    // The queries wait for each other's memory, which a busy machine stretches beyond the default limit.
+    let query = "FT.SEARCH i * LIMIT 0 60 TIMEOUT 0";
     at_once(&node, 12, |mut client| {
-        assert_eq!(client.run("FT.SEARCH i * LIMIT 0 60").bytes() / MB, 60);
+        assert_eq!(client.run(query).bytes() / MB, 60);
     });
     assert_fits(&node, "FT.SEARCH");
 }

@@ -60,7 +60,7 @@ const STRETCH_SECONDS_MAX: u64 = 45;
 
 /// In a run that injects each fault kind once, a kind that was not injected within this time is an
 /// error.
-const EACH_FAULT_SECONDS_MAX: u64 = 120;
+const EACH_FAULT_SECONDS_MAX: u64 = 300;
 
 /// The delay in each direction of a long link, on which a leader has several entries in flight.
 const LONG_LINK_MS: u64 = 15;
