@@ -218,9 +218,12 @@ fn redisraft_commands_add_and_remove_members() {
         panic!("{added:?}");
     };
     let id = nodes[2].info("raft_node_id").unwrap();
+    // The other two members can commit the change before the new one has it.
+    until("the new member knows that it votes", || {
+        nodes[2].info("raft_is_voting").as_deref() == Some("yes")
+    });
     for (field, value) in [
         ("raft_state", "up"),
-        ("raft_is_voting", "yes"),
         ("raft_num_nodes", "3"),
         ("raft_num_voting_nodes", "3"),
         ("raft_leader_id", &nodes[0].info("raft_node_id").unwrap()),

@@ -77,6 +77,8 @@ fn the_checker_detects_ignored_syncs_after_a_power_loss() {
     for n in 0..3 {
         cluster.lose_power(n);
         cluster.nodes[n].set_env("KVD_POWER_LIE", Some("1"));
+        // A simulated power loss does not bring back the file that a purge has removed.
+        cluster.nodes[n].set_env("KVD_MAX_LOG_BYTES", None);
     }
     cluster.settle();
     work(&shared, 1, || {

@@ -95,7 +95,8 @@ impl<'a> Cluster<'a> {
         let floor = FLOOR_BYTES.to_string();
         let mut node = node
             .with(&["--announce-raft-addr", &addr])
-            .with(&["--hold", HOLD_MS, "--max-log-bytes", LOG_BYTES])
+            .with(&["--hold", HOLD_MS])
+            .env("KVD_MAX_LOG_BYTES", LOG_BYTES)
             // Small enough to force checkpoints and evictions.
             .with(&["--maxmemory", "1mb", "--min-free-bytes", &floor])
             .log_in(&self.root);
