@@ -7,9 +7,10 @@
 //! It only fills the table, so it changes no result. Errors are ignored, since they recur.
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
+use std::ops::Range;
 use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::Relaxed;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use derive_new::new;
@@ -17,6 +18,7 @@ use futures_util::future::join_all;
 use kvd_core::allowance;
 use kvd_core::command::{self, Flags, Spec, trial};
 use kvd_core::keyspace::{Databases, Db, ExpiryFloor, View, encoding};
+use kvd_core::lock::Locked as _;
 use kvd_core::storage::{Fetched, FetchingRead, Mark, Store};
 use openraft::EntryPayload;
 use tokio::sync::Semaphore;
@@ -46,6 +48,9 @@ const CLIENT_WAIT_MAX: Duration = Duration::from_secs(2);
 /// A client's thread looks for this many keys in the table itself.
 const INLINE_KEYS_MAX: usize = 2048;
 
+/// How far past an entry's time the search for expiring keys looks.
+const EXPIRY_SEARCH_MS: u64 = 50;
+
 type Key = (Db, Vec<u8>);
 
 /// A command with its database.
@@ -59,6 +64,9 @@ pub(crate) struct Fetcher {
     readers: Arc<Semaphore>,
     #[new(value = "FIRST_WINDOW_BYTES.into()")]
     window_bytes: AtomicUsize,
+    /// The replicated times for which all expiring keys have been fetched.
+    #[new(default)]
+    searched_ms: Mutex<Range<u64>>,
 }
 
 /// One worker's state of the store.
@@ -107,20 +115,46 @@ impl Fetcher {
             }
         }
         if let Some(floor) = expiry_floor {
-            let store = self.store.clone();
-            let expiring = env::blocking(workers, move || {
-                let read = store.try_read().ok()?;
-                View::new(&read, 0, 0)
-                    .ok()?
-                    .expiring_keys(&floor, time_ms, expiry_limit(commands))
-                    .ok()
-            });
-            groups.extend(expiring.await.flatten().into_iter().flatten().map(deletion));
+            let limit = expiry_limit(commands);
+            let expiring = self.expiring_keys(workers, floor, time_ms, limit).await;
+            groups.extend(expiring.into_iter().map(deletion));
         }
         let fetched = self.fetch(workers, &groups).await;
         self.window_bytes
             .store(next_window_bytes(bytes, &fetched), Relaxed);
         fetched
+    }
+
+    /// The keys that entries up to `time_ms` will read for their expiry, less those of earlier calls.
+    ///
+    /// Apply waits for each search. One that finds fewer than `limit` keys therefore serves the
+    /// following entries too.
+    async fn expiring_keys(
+        &self,
+        workers: &dyn Workers,
+        floor: ExpiryFloor,
+        time_ms: u64,
+        limit: usize,
+    ) -> Vec<Key> {
+        if self.searched_ms.locked().contains(&time_ms) {
+            return Vec::new();
+        }
+        let store = self.store.clone();
+        let search = move || {
+            let read = store.try_read().ok()?;
+            let view = View::new(&read, 0, 0).ok()?;
+            let end_ms = time_ms.saturating_add(EXPIRY_SEARCH_MS);
+            let keys = view.expiring_keys(&floor, end_ms, limit).ok()?;
+            if keys.len() < limit {
+                return Some((keys, time_ms..end_ms));
+            }
+            let keys = view.expiring_keys(&floor, time_ms, limit).ok()?;
+            Some((keys, Range::default()))
+        };
+        let found = env::blocking(workers, search).await.flatten();
+        let (keys, searched_ms) = found.unwrap_or_default();
+        *self.searched_ms.locked() = searched_ms;
+        keys
     }
 
     async fn fetch(&self, workers: &dyn Workers, groups: &[Group]) -> Vec<Fetched> {

@@ -202,6 +202,19 @@ impl StateMachine {
     /// Allows small batches to be applied on Raft's thread, which saves a wake-up.
     pub fn apply_in_place(&self, allowed: bool) {
         self.inner.in_place.store(allowed, Ordering::Relaxed);
+        self.inner.log.set_appender_has_other_work(false);
+    }
+
+    /// Decides whether Raft's thread applies a batch of `bytes` itself.
+    fn place_batch(&self, bytes: usize) -> bool {
+        if !self.inner.in_place.load(Ordering::Relaxed) {
+            return false;
+        }
+        let is_in_place = bytes <= IN_PLACE_BYTES_MAX && !self.reads_may_wait();
+        // A batch comes back from each worker through Raft's thread. If that thread synced the next
+        // entry meanwhile, every such step would wait for a whole sync.
+        self.inner.log.set_appender_has_other_work(!is_in_place);
+        is_in_place
     }
 
     /// The directory for snapshots received from a leader.
@@ -488,10 +501,7 @@ impl StateMachine {
                 let (done, wait) = oneshot::channel();
                 let since = Instant::now();
                 let job = ApplyJob::Apply { batch, since, done };
-                if bytes <= IN_PLACE_BYTES_MAX
-                    && !self.reads_may_wait()
-                    && self.inner.in_place.load(Ordering::Relaxed)
-                {
+                if self.place_batch(bytes) {
                     self.inner.apply.run(job);
                 } else {
                     self.inner.apply.submit(job);

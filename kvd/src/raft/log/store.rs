@@ -72,6 +72,8 @@ struct Inner {
     holds: Holds,
     /// The appending thread may wait for the sync of this many bytes itself.
     in_place_max: AtomicUsize,
+    /// Workers hand results back to the appending thread, so a sync there would hold them up.
+    appender_has_other_work: AtomicBool,
     /// The last sync was slow.
     slow: AtomicBool,
     failed: OnceLock<String>,
@@ -171,6 +173,7 @@ impl LogStore {
                 floor: AtomicU64::new(0),
                 holds: Holds::default(),
                 in_place_max: AtomicUsize::new(0),
+                appender_has_other_work: AtomicBool::new(false),
                 slow: AtomicBool::new(false),
                 failed: OnceLock::new(),
                 on_fatal,
@@ -267,6 +270,13 @@ impl LogStore {
     /// saves two thread wake-ups, and applies only while the disk is fast.
     pub fn sync_in_place(&self, bytes_max: usize) {
         self.inner.in_place_max.store(bytes_max, Ordering::Relaxed);
+    }
+
+    /// Suspends [`Self::sync_in_place`] while the appending thread has other work.
+    pub(crate) fn set_appender_has_other_work(&self, has_other_work: bool) {
+        self.inner
+            .appender_has_other_work
+            .store(has_other_work, Ordering::Relaxed);
     }
 
     /// The entries below this index are on this node's disk.

@@ -68,7 +68,10 @@ impl Inner {
             return Ok(());
         }
         let in_place_max = self.in_place_max.load(Ordering::Relaxed);
-        if in_place_max == 0 || self.slow.load(Ordering::Relaxed) {
+        if in_place_max == 0
+            || self.appender_has_other_work.load(Ordering::Relaxed)
+            || self.slow.load(Ordering::Relaxed)
+        {
             self.begin(&mut **journal, &mut waiting);
             return Ok(());
         }
