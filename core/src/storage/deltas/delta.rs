@@ -1,11 +1,12 @@
 //! One delta: its index and filter in memory, and the engine writes that create and shorten it.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 
 use super::DeltaCounts;
 use super::filter::{self, DeltaFilter};
 use super::format::{self, CHUNK_BYTES, ChunkInfo, EngineKey, KeyChange, Kind, damaged};
+use crate::lock::Locked as _;
 use crate::storage::{Op, Read, Result, between, continue_if};
 
 /// The sorted changes of one flush, less those that have been merged or cut.
@@ -17,6 +18,17 @@ pub(super) struct Delta {
     pub(super) counts: DeltaCounts,
     /// Also holds the keys that have been merged.
     filter: Arc<DeltaFilter>,
+    /// The last gap in which a scan has found nothing.
+    gap: Mutex<Option<Gap>>,
+}
+
+/// Two neighbouring keys of a delta.
+///
+/// Some scans repeat in nearly the same place, such as that of each entry for expired keys. Without
+/// the gap, each of them would load a chunk of every delta.
+struct Gap {
+    lower: Vec<u8>,
+    upper: Vec<u8>,
 }
 
 /// Puts and deletions of the deltas' own engine keys.
@@ -65,6 +77,7 @@ impl Delta {
             chunks,
             counts,
             filter,
+            gap: Mutex::new(None),
         }
     }
 
@@ -113,6 +126,23 @@ impl Delta {
         let start = self.chunks.partition_point(|chunk| chunk.last() < from);
         let count = self.chunks[start..].partition_point(|chunk| chunk.first() < to);
         start..start + count
+    }
+
+    /// The chunks that a scan of `from..to` must load.
+    pub(super) fn chunks_to_scan(&self, from: &[u8], to: &[u8]) -> &[Arc<ChunkInfo>] {
+        if let Some(gap) = &*self.gap.locked()
+            && gap.lower.as_slice() < from
+            && to <= gap.upper.as_slice()
+        {
+            return &[];
+        }
+        &self.chunks[self.overlapping(from, to)]
+    }
+
+    /// Remembers two neighbouring keys between which a scan has found nothing.
+    pub(super) fn note_gap(&self, lower: &[u8], upper: &[u8]) {
+        let (lower, upper) = (lower.to_vec(), upper.to_vec());
+        *self.gap.locked() = Some(Gap { lower, upper });
     }
 
     /// Maps the bytes of one of its chunks through `f`.

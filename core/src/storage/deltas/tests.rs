@@ -6,7 +6,9 @@ use std::sync::atomic::{AtomicBool, AtomicUsize};
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 
+use super::delta::Delta;
 use super::format::{Kind, PREFIX};
+use super::view::DeltaView;
 use super::{DeltaEngine, DeltaLimits};
 use crate::storage::fixtures::{ALL, collect, entries, mark};
 use crate::storage::test_engine::TestEngine;
@@ -356,6 +358,38 @@ fn deletions_that_empty_a_range_leave_nothing_for_scans_to_skip() {
     let changes: Changes = (200..300).map(|n| (key(2 * n), None)).collect();
     deltas.write(&ops(&changes), &mark(3)).unwrap();
     assert_eq!(deltas.counts().deletions, 100);
+}
+
+#[test]
+fn a_gap_between_keys_is_loaded_once_and_hides_neither_of_them() {
+    let bench = Bench::new();
+    let stored: Vec<usize> = (0..100).chain(106..200).collect();
+    let changes: Changes = stored.iter().map(|n| (key(*n), Some(vec![1]))).collect();
+    bench.open().write(&ops(&changes), &mark(1)).unwrap();
+    let view = Arc::new(DeltaView {
+        engine: bench.engine.view().unwrap(),
+        deltas: Delta::load_all(&*bench.engine).unwrap(),
+    });
+    let scan = |from: usize, to: usize, reverse| {
+        let range = Range {
+            from: &key(from),
+            to: Some(&key(to)),
+            reverse,
+        };
+        collect(&view, range, usize::MAX).len()
+    };
+    let chunks_in_gap = || view.deltas[0].chunks_to_scan(&key(100), &key(106)).len();
+
+    assert_eq!(chunks_in_gap(), 1);
+    assert_eq!(scan(102, 103, false), 0);
+    assert_eq!(chunks_in_gap(), 0);
+    for from in 97..109 {
+        for to in from..109 {
+            let inside = stored.iter().filter(|n| (from..to).contains(n)).count();
+            assert_eq!(scan(from, to, false), inside, "{from}..{to}");
+            assert_eq!(scan(from, to, true), inside, "{from}..{to}");
+        }
+    }
 }
 
 #[test]

@@ -65,7 +65,7 @@ impl DeltaView {
         let newest_first = self.deltas.iter().rev();
         let cursors = newest_first.map(|delta| Cursor {
             delta,
-            chunks: &delta.chunks[delta.overlapping(from, to)],
+            chunks: delta.chunks_to_scan(from, to),
             bytes: Vec::new(),
             offsets: Vec::new(),
         });
@@ -216,10 +216,18 @@ impl Cursor<'_> {
             })?;
             let is_inside = from <= chunk.first() && chunk.last() < to;
             let mut offset = 0;
+            let mut last_before = None;
             for change in format::changes(&self.bytes) {
                 let change = change?;
                 if is_inside || (from..to).contains(&change.key) {
                     self.offsets.push(offset);
+                } else if change.key < from {
+                    last_before = Some(change.key);
+                } else {
+                    if let Some(lower) = last_before.filter(|_| self.offsets.is_empty()) {
+                        self.delta.note_gap(lower, change.key);
+                    }
+                    break;
                 }
                 offset += change.bytes() as u32;
             }
