@@ -409,6 +409,33 @@ mod tests {
     }
 
     #[tokio::test]
+    async fn a_search_for_expiring_keys_serves_later_entries_unless_it_reaches_its_limit() {
+        let mut executor = executor();
+        let lines = [
+            "SET a 1 PXAT 2010",
+            "SET b 1 PXAT 2020",
+            "SET c 1 PXAT 2070",
+        ];
+        executor.apply([entry_of(1, lines)].iter()).unwrap();
+        let search = async |fetcher: &Fetcher, time_ms, limit| {
+            let keys = fetcher.expiring_keys(&Threads, ExpiryFloor::default(), time_ms, limit);
+            let names = keys.await.into_iter().flat_map(|(_, name)| name);
+            String::from_utf8(names.collect()).unwrap()
+        };
+
+        let fetcher = Fetcher::new(executor.store().clone());
+        assert_eq!(search(&fetcher, 2000, 10).await, "ab");
+        assert_eq!(search(&fetcher, 2049, 10).await, "");
+        assert_eq!(search(&fetcher, 2050, 10).await, "abc");
+        // Replicated time was reset.
+        assert_eq!(search(&fetcher, 2000, 10).await, "ab");
+
+        let fetcher = Fetcher::new(executor.store().clone());
+        assert_eq!(search(&fetcher, 2015, 2).await, "a");
+        assert_eq!(search(&fetcher, 2025, 2).await, "ab");
+    }
+
+    #[tokio::test]
     async fn a_backlog_of_short_commands_on_large_values_is_fetched_in_windows_that_fit() {
         let mut executor = executor();
         let store = executor.store().clone();

@@ -382,6 +382,22 @@ async fn inline_sync_is_skipped_after_a_slow_sync() {
 }
 
 #[tokio::test]
+async fn inline_sync_is_skipped_while_the_appender_has_other_work() {
+    let (journal, flushes) = Staged::inline(|| Ok(()));
+    let mut log = log_over(journal);
+    log.sync_in_place(64 << 10);
+    log.set_appender_has_other_work(true);
+    log.blocking_append([entry(1, 0)]).await.unwrap();
+    assert_eq!(flushes.load(Ordering::Relaxed), 1);
+
+    log.set_appender_has_other_work(false);
+    // That flush may have been slow on a busy machine.
+    log.inner.slow.store(false, Ordering::Relaxed);
+    log.blocking_append([entry(1, 1)]).await.unwrap();
+    assert_eq!(flushes.load(Ordering::Relaxed), 1);
+}
+
+#[tokio::test]
 async fn a_failed_flush_is_fatal() {
     let (journal, begun) = Staged::held();
     let (mut log, told) = watched(journal);
