@@ -385,7 +385,7 @@ fn a_gap_between_keys_is_loaded_once_and_hides_neither_of_them() {
     assert_eq!(chunks_in_gap(), 0);
     for from in 97..109 {
         for to in from..109 {
-            let inside = stored.iter().filter(|n| (from..to).contains(n)).count();
+            let inside = stored.iter().filter(|n| (from..to).contains(*n)).count();
             assert_eq!(scan(from, to, false), inside, "{from}..{to}");
             assert_eq!(scan(from, to, true), inside, "{from}..{to}");
         }
