@@ -98,8 +98,9 @@ impl Relay {
             }
             drop(tool.shutdown(Shutdown::Both));
         });
-        self.ended
-            .fetch_add(self.is_triggered.load(SeqCst).into(), SeqCst);
+        if self.is_triggered.load(SeqCst) && !is_lossy.load(SeqCst) {
+            self.ended.fetch_add(1, SeqCst);
+        }
     }
 }
 
