@@ -4,7 +4,7 @@ use std::fs;
 use std::time::Duration;
 
 use kvd::resp::Reply;
-use kvd_tests::{Node, leader, pause, shared, text, until};
+use kvd_tests::{Node, QUICK_TIMEOUTS, leader, pause, shared, text, until};
 
 use super::delays::{HANG, delay, delayable, release};
 use super::disks::members;
@@ -23,11 +23,14 @@ fn fill(node: &Node, values: usize) {
 #[test]
 fn a_long_checkpoint_is_a_hang_only_on_a_disk_that_crawls() {
     let _shared = shared();
-    let temp = tempfile::tempdir().unwrap();
-    let mut node = delayable(Node::new(temp.path(), "node0", "redb"));
-    node.start();
-    let mut client = node.client();
+    let report = "the disk hangs: a write or sync of the engine";
     for (piece_time, crawls) in [(100 * MS, false), (2000 * MS, true)] {
+        // The reply to the last write does not wait for the sync, which would run into the next case.
+        let temp = tempfile::tempdir().unwrap();
+        let node = Node::new(temp.path(), "node0", "redb").with(&[QUICK_TIMEOUTS]);
+        let mut node = delayable(node);
+        node.start();
+        let mut client = node.client();
         let budget = client.call(&["CONFIG", "SET", "maxmemory", "1gb"]);
         assert_eq!(budget, Reply::Ok);
         delay(&node, "writeback", HANG, "engine");
@@ -38,11 +41,11 @@ fn a_long_checkpoint_is_a_hang_only_on_a_disk_that_crawls() {
         delay(&node, "writeback", piece_time, "engine");
         client.send(&["SET", "next", "1"]).unwrap();
         if crawls {
-            node.await_log("the disk hangs: a write or sync of the engine");
+            node.await_log(report);
             release(&node);
         }
         assert_eq!(client.receive().unwrap(), Reply::Ok);
-        assert_eq!(node.log().contains("the disk hangs"), crawls);
+        assert_eq!(node.log().contains(report), crawls);
     }
 }
 
