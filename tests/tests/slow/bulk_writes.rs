@@ -23,7 +23,6 @@ fn fill(node: &Node, values: usize) {
 #[test]
 fn a_long_checkpoint_is_a_hang_only_on_a_disk_that_crawls() {
     let _shared = shared();
-    let report = "the disk hangs: a write or sync of the engine";
     for (piece_time, crawls) in [(100 * MS, false), (2000 * MS, true)] {
         // The reply to the last write does not wait for the sync, which would run into the next case.
         let temp = tempfile::tempdir().unwrap();
@@ -41,11 +40,11 @@ fn a_long_checkpoint_is_a_hang_only_on_a_disk_that_crawls() {
         delay(&node, "writeback", piece_time, "engine");
         client.send(&["SET", "next", "1"]).unwrap();
         if crawls {
-            node.await_log(report);
+            node.await_log("the disk hangs: a write or sync of the engine");
             release(&node);
         }
         assert_eq!(client.receive().unwrap(), Reply::Ok);
-        assert_eq!(node.log().contains(report), crawls);
+        assert_eq!(node.log().contains("the disk hangs"), crawls);
     }
 }
 
