@@ -141,8 +141,11 @@ impl Delta {
 
     /// Remembers two neighbouring keys between which a scan has found nothing.
     pub(super) fn note_gap(&self, lower: &[u8], upper: &[u8]) {
-        let (lower, upper) = (lower.to_vec(), upper.to_vec());
-        *self.gap.locked() = Some(Gap { lower, upper });
+        let gap = Gap {
+            lower: lower.to_vec(),
+            upper: upper.to_vec(),
+        };
+        *self.gap.locked() = Some(gap);
     }
 
     /// Maps the bytes of one of its chunks through `f`.
