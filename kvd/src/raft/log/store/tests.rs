@@ -1,14 +1,17 @@
 use std::sync::atomic::AtomicUsize;
 use std::sync::mpsc;
 
-use openraft::storage::RaftLogStorageExt as _;
+use openraft::storage::{RaftLogReader as _, RaftLogStorage as _, RaftLogStorageExt as _};
 use tokio::task::JoinHandle;
+use tokio::time::Instant;
 
 use super::super::journal::{Flushed, MemoryDisk, MemoryJournal, SyncJob, Visit};
 use super::*;
 use crate::env::spawn;
+use crate::raft::codec::Payload;
 use crate::raft::fixtures::{entry_of, log_over};
-use crate::raft::types::log_id;
+use crate::raft::large::LARGE_ENTRY_BYTES;
+use crate::raft::types::{Vote, log_id};
 
 fn entry(term: u64, index: u64) -> Entry {
     entry_of(term, index, vec![index as u8; 1000])
