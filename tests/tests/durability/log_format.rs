@@ -89,3 +89,30 @@ fn a_lost_sector_of_an_acknowledged_write_is_refused_if_one_more_write_follows()
     assert_eq!(node.exited().unwrap().code(), Some(exit::CONFIG));
     assert!(fs::read(&file).unwrap() == bytes);
 }
+
+#[test]
+fn a_lost_sector_of_the_last_flush_is_refused_unchanged_if_the_engine_has_its_write() {
+    let _shared = shared();
+    let temp = tempfile::tempdir().unwrap();
+    let mut node = Node::new(temp.path(), "node0", "redb");
+    node.start();
+    until("a chunk has marks", || have_marks(&node) == [false, true]);
+    let set = node.client().call(&["SET", "a", &"x".repeat(60_000)]);
+    assert_eq!(set, Reply::Ok);
+    assert_eq!(node.terminate(), Some(exit::OK));
+    let file = chunks(&node).pop().unwrap();
+    let mut bytes = fs::read(&file).unwrap();
+    // The stop has added a flush, which a kill would not have.
+    let last_mark = bytes.windows(4).rposition(|bytes| bytes == b"kvdF");
+    bytes.truncate(last_mark.unwrap());
+    let mut sectors = bytes.chunks_mut(512);
+    let sector = sectors.find(|sector| **sector == [b'x'; 512]).unwrap();
+    sector.fill(0);
+    fs::write(&file, &bytes).unwrap();
+
+    node.spawn();
+    until("the node exits", || node.exited().is_some());
+    assert_eq!(node.exited().unwrap().code(), Some(exit::CONFIG));
+    assert!(node.log().contains("but the log ends at"), "{}", node.log());
+    assert!(fs::read(&file).unwrap() == bytes);
+}

@@ -110,6 +110,12 @@ impl Opener {
         let mut executor = executor.with_audience(resources.audience.clone());
         self.check_page_limit(&**store.engine(), executor.position().level)?;
         let applied = executor.position().log_id;
+        let newest_spool = snapshots.complete()?.last().map(|(index, _)| *index);
+        if let Some(applied) = applied
+            && newest_spool != Some(applied.index)
+        {
+            log::check_torn_end(&log_dir, applied)?;
+        }
         let fatal = setup.fatal.clone();
         let log = (self.open_log)(
             &log_dir,
@@ -121,7 +127,6 @@ impl Opener {
             Arc::new(move |reason: &str| fatal(crate::exit_code::IO, reason)),
         )?;
         crash_point!("open_log_after");
-        let newest_spool = snapshots.complete()?.last().map(|(index, _)| *index);
         if let Some(applied) = applied
             && newest_spool == Some(applied.index)
         {

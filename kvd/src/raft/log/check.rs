@@ -107,6 +107,17 @@ pub(super) fn check<T: RecordTypes>(dir: &Path, visit: Visitor<'_>) -> io::Resul
     Ok(checked)
 }
 
+/// Checks the last chunk file in `dir` alone.
+pub(super) fn check_last_file(dir: &Path) -> io::Result<Checked> {
+    let mut checked = Checked::new();
+    if let Some((start, path)) = chunks(dir)?.pop() {
+        let file = File::open(&path)?;
+        let len = file.metadata()?.len();
+        checked.file::<OutlineTypes>(path, start, file, len, true, &mut |_, _, _| Ok(()))?;
+    }
+    Ok(checked)
+}
+
 impl Checked {
     pub(super) fn new() -> Self {
         Checked {

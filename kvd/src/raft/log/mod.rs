@@ -37,7 +37,7 @@ pub use journal::{Flushed, Journal, JournalState, MemoryDisk, MemoryJournal, Syn
 pub(crate) use rebuild::purge_stopped;
 pub use rebuild::{Contents, rebuild};
 pub use record::Body;
-pub(crate) use restart::{REJOIN, kept_after_snapshot};
+pub(crate) use restart::{REJOIN, check_torn_end, kept_after_snapshot};
 pub use restart::{RestartError, RestartState, check_restart};
 #[doc(hidden)]
 pub use scan::fuzz_log;

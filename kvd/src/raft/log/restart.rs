@@ -1,7 +1,11 @@
 //! Startup checks that the log and the state are consistent. openraft accepts some inconsistencies
 //! silently and panics on others.
 
+use std::path::Path;
+
+use super::check::{End, check_last_file};
 use super::journal::JournalState;
+use super::store::CHUNKS;
 use crate::raft::types::{LogId, Vote};
 
 /// The persistent state that a node finds at startup.
@@ -93,6 +97,24 @@ pub enum RestartError {
         /// The last index in the log.
         last: u64,
     },
+}
+
+/// Checks that the state, which ends at `applied`, has no entry of a torn end of the log in `dir`. Such
+/// an end was durable and is damaged, so the open of the log must not truncate it.
+pub(crate) fn check_torn_end(dir: &Path, applied: LogId) -> Result<(), RestartError> {
+    // The open of the log reports any other fault.
+    let Ok(checked) = check_last_file(&dir.join(CHUNKS)) else {
+        return Ok(());
+    };
+    match (checked.end, checked.state.last) {
+        (End::Torn { .. }, Some(last)) if last.index < applied.index => {
+            Err(RestartError::StateAhead {
+                applied: applied.index,
+                last: last.index,
+            })
+        }
+        _ => Ok(()),
+    }
 }
 
 /// Checks that a node may start from `state`.
