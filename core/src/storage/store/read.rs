@@ -243,6 +243,12 @@ impl ReadView {
         self.snapshot.marked()
     }
 
+    /// Whether writes cost memory for before-images while this view lives.
+    #[doc(hidden)]
+    pub fn needs_before_images(&self) -> bool {
+        matches!(self.source, Source::Pinned(_))
+    }
+
     /// Stops blocking flushes at once, for a reader that may take long without reading much.
     #[doc(hidden)]
     pub fn become_long(&self) {

@@ -85,11 +85,9 @@ impl Exporter {
         let waiting = Arc::new(());
         let (caller, disk) = (Arc::downgrade(&waiting), self.core.disk.clone());
         let job = move || {
-            core.machine.snapshot_dir().spool_with(|file| {
-                write(
-                    core.machine.store(),
-                    &mut GuardedFile { file, disk, caller },
-                )
+            let store = core.machine.store();
+            core.machine.snapshot_dir().spool_with(store, |file| {
+                write(store, &mut GuardedFile { file, disk, caller })
             })
         };
         let written = self.writers.run(job).await;

@@ -99,13 +99,14 @@ impl SnapshotDir {
         write(view, &self.temporary("out"))
     }
 
-    /// Lets `write` fill an unbuffered temporary file.
+    /// Lets `write` fill an unbuffered temporary file from `store`.
     pub(crate) fn spool_with<T>(
         &self,
+        store: &Store,
         write: impl FnOnce(&mut dyn Write) -> io::Result<T>,
     ) -> io::Result<(T, Spool)> {
         let mut spool = Spool::temporary(self.temporary("out"), 0);
-        let mut file = WritebackFile::new(create(&spool.path)?);
+        let mut file = WritebackFile::of_read(create(&spool.path)?, store.views_block_stores());
         let result = write(&mut file)?;
         spool.bytes = file.len();
         Ok((result, spool))
@@ -183,7 +184,8 @@ fn named(path: &Path, error: &io::Error) -> io::Error {
 
 /// Writes the contents of `view` to a new file, which is deleted when the spool is dropped.
 fn write(view: ReadView, path: &Path) -> io::Result<(Position, Spool)> {
-    let mut out = BufWriter::with_capacity(BUFFER, WritebackFile::new(create(path)?));
+    let file = WritebackFile::of_read(create(path)?, view.needs_before_images());
+    let mut out = BufWriter::with_capacity(BUFFER, file);
     // From here on, any failure deletes the file.
     let mut spool = Spool::temporary(path.to_owned(), 0);
     crash_point!("spool_created");

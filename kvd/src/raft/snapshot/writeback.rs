@@ -36,6 +36,16 @@ impl WritebackFile {
         }
     }
 
+    /// For a file that a long read fills. It never pauses if that read `needs_before_images`, which
+    /// would grow towards their limit meanwhile.
+    pub(super) fn of_read(file: File, needs_before_images: bool) -> Self {
+        let mut file = Self::new(file);
+        if needs_before_images {
+            file.pace.first_backlog = 1.0;
+        }
+        file
+    }
+
     /// This many bytes were written.
     pub(super) fn len(&self) -> u64 {
         self.len
@@ -80,6 +90,8 @@ struct FilePace {
     began: Duration,
     /// The end of the last pause.
     resumed: Duration,
+    /// The backlog before the file has any age.
+    first_backlog: f64,
 }
 
 impl FilePace {
@@ -88,7 +100,13 @@ impl FilePace {
         FilePace {
             began: now,
             resumed: now,
+            first_backlog: 0.0,
         }
+    }
+
+    fn backlog_at(&self, now: Duration) -> f64 {
+        let age = now.saturating_sub(self.began);
+        self.first_backlog + age.div_duration_f64(URGENT_AFTER)
     }
 
     fn write_back(&mut self, file: &File, piece: Range<u64>) -> io::Result<()> {
@@ -98,10 +116,7 @@ impl FilePace {
             disk_share::note_bulk_piece();
         }
         let now = env::stopwatch();
-        let backlog = now
-            .saturating_sub(self.began)
-            .div_duration_f64(URGENT_AFTER);
-        disk_share::yield_to_log(now.saturating_sub(self.resumed), backlog);
+        disk_share::yield_to_log(now.saturating_sub(self.resumed), self.backlog_at(now));
         self.resumed = env::stopwatch();
         Ok(())
     }
@@ -112,6 +127,17 @@ mod tests {
     use std::fs;
 
     use super::*;
+
+    #[test]
+    fn the_backlog_grows_with_the_age_unless_before_images_fill_it_at_once() {
+        let backlog = |needs_before_images, age| {
+            let file = WritebackFile::of_read(tempfile::tempfile().unwrap(), needs_before_images);
+            file.pace.backlog_at(file.pace.began + age)
+        };
+        assert_eq!(backlog(false, Duration::ZERO), 0.0);
+        assert_eq!(backlog(false, URGENT_AFTER / 2), 0.5);
+        assert_eq!(backlog(true, Duration::ZERO), 1.0);
+    }
 
     #[test]
     fn writeback_preserves_the_file_contents() {

@@ -280,6 +280,7 @@ impl Flusher {
         spool: Spool,
         own: Option<LogId>,
     ) -> io::Result<bool> {
+        let _stall = EngineStall::begin();
         let asked = self
             .worker
             .ask(|done| FlushJob::Install { spool, own, done });
