@@ -25,6 +25,8 @@ const PEAK_RATE: f64 = 3.0 * USUAL_RATE;
 /// A server keeps up if it ends a load within this multiple of the planned time.
 const KEEPS_UP_WITHIN: f64 = 1.1;
 
+const BGSAVE_POLL_INTERVAL: Duration = Duration::from_millis(100);
+
 /// What a row measures.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum CloudFigure {
@@ -190,29 +192,39 @@ fn bulk_loads(spec: Spec, outcome: &mut Outcome, setup: &Setup) -> Result<f64> {
     Ok(hangs as f64)
 }
 
-/// Returns the p99 of SET in ms, over a load that begins with a backup and BGSAVE on the leader.
+/// Returns the highest p99 of SET in ms, among the loads beside a backup and BGSAVE on the leader.
 fn backup(spec: Spec, outcome: &mut Outcome, setup: &Setup) -> Result<f64> {
     let mut subject = Subject::start(spec, USUAL_VALUE_BYTES, setup)?;
     let term_before = leader_term(&mut subject.system)?;
     let port = subject.system.port(Route::Leader)?;
-    let (sets, backup_time) = thread::scope(|scope| {
+    let time = setup.sizes.long / 2;
+    let (worst, backup_time) = thread::scope(|scope| {
         let backup = scope.spawn(|| save_twice(port, setup));
-        let sets = subject.run(USUAL_RATE, setup.sizes.long / 2);
+        let mut worst = subject.run(USUAL_RATE, time)?;
+        while !backup.is_finished() {
+            let sets = subject.run(USUAL_RATE, time)?;
+            if sets.p99_ms > worst.p99_ms {
+                worst = sets;
+            }
+        }
         let backup_time = backup.join().map_err(|_| anyhow!("the backup panicked"))?;
-        anyhow::Ok((sets?, backup_time?))
+        anyhow::Ok((worst, backup_time?))
     })?;
-    subject.report(sets, outcome);
-    let elections = leader_term(&mut subject.system)? - term_before;
-    outcome.notes.push(format!(
-        "the backup took {backup_time:.1?}; {elections} changes of term"
-    ));
-    Ok(sets.p99_ms)
+    ensure!(
+        leader_term(&mut subject.system)? == term_before,
+        "the leader has changed during its backup"
+    );
+    subject.report(worst, outcome);
+    let note = format!("the backup and BGSAVE took {backup_time:.1?}");
+    outcome.notes.push(note);
+    Ok(worst.p99_ms)
 }
 
-/// Starts BGSAVE, downloads a backup beside it, and returns how long the download took.
+/// Starts BGSAVE, downloads a backup beside it, and returns the time until both have ended.
 fn save_twice(port: u16, setup: &Setup) -> Result<Duration> {
     let began = Instant::now();
-    Client::connect(port)?.call(&["BGSAVE"])?;
+    let mut client = Client::connect(port)?;
+    client.call(&["BGSAVE"])?;
     let status = Command::new(setup.built.join("kvd"))
         .args([
             "snapshot",
@@ -224,7 +236,14 @@ fn save_twice(port: u16, setup: &Setup) -> Result<Duration> {
         .stdout(Stdio::null())
         .status()?;
     ensure!(status.success(), "kvd snapshot save exited with {status}");
-    Ok(began.elapsed())
+    loop {
+        let info = client.call(&["INFO", "persistence"])?.unwrap_or_default();
+        if info.contains("rdb_bgsave_in_progress:0") {
+            ensure!(info.contains("rdb_last_bgsave_status:ok"), "BGSAVE failed");
+            return Ok(began.elapsed());
+        }
+        thread::sleep(BGSAVE_POLL_INTERVAL);
+    }
 }
 
 fn leader_term(system: &mut System) -> Result<u64> {
