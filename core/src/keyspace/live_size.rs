@@ -2,7 +2,7 @@
 
 use super::encoding::{self, Place};
 use super::{Databases, Failure, View};
-use crate::storage::{Flow, Range, Read};
+use crate::storage::{Flow, Range, Read, ReadWaits};
 
 /// Approximately what an engine stores per entry besides its key and value.
 const ENTRY_OVERHEAD: u64 = 12;
@@ -26,12 +26,14 @@ struct Scanned {
 /// Estimates the live bytes from the key count and a few samples, chosen by `seed`. Rare large
 /// values are missed, so the estimate tends to be low.
 pub fn estimate_live_bytes(read: &dyn Read, seed: u64) -> Result<u64, Failure> {
-    let tables = [Some(Databases::read(read)?), Databases::read_staged(read)?];
-    tables
-        .iter()
-        .flatten()
-        .map(|databases| estimate_table(read, databases, seed))
-        .sum()
+    ReadWaits::sampling(|| {
+        let tables = [Some(Databases::read(read)?), Databases::read_staged(read)?];
+        tables
+            .iter()
+            .flatten()
+            .map(|databases| estimate_table(read, databases, seed))
+            .sum()
+    })
 }
 
 fn estimate_table(read: &dyn Read, databases: &Databases, seed: u64) -> Result<u64, Failure> {

@@ -3,6 +3,7 @@
 //! A read from the page cache is cheaper than a change of thread. Reads are therefore overlapped only
 //! while they are *slow*.
 
+use std::cell::Cell;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::time::Duration;
@@ -34,6 +35,10 @@ const WAIT_NS_MAX: u64 = 20_000_000;
 
 /// After this time without a wait, the table holds all that clients use.
 const QUIET_NS: u64 = 5_000_000_000;
+
+thread_local! {
+    static IS_SAMPLING: Cell<bool> = const { Cell::new(false) };
+}
 
 /// Updates may be lost to other threads, which only makes the averages slower.
 #[derive(Debug)]
@@ -79,6 +84,15 @@ impl ReadWaits {
         Pause(self)
     }
 
+    /// Runs reads of keys that were chosen at random. Like a replay, they miss what only the table
+    /// holds, so they count for the [`mean`](Self::mean). They do not show whether clients' reads wait.
+    pub fn sampling<T>(read: impl FnOnce() -> T) -> T {
+        IS_SAMPLING.set(true);
+        let result = read();
+        IS_SAMPLING.set(false);
+        result
+    }
+
     /// Runs a call that writes or syncs. The engine gets one at a time.
     pub(super) fn beside_write<T>(&self, call: impl FnOnce() -> T) -> T {
         self.is_writing.store(true, Relaxed);
@@ -98,6 +112,15 @@ impl ReadWaits {
         }
         let now_ns = self.now_ns();
         let took_ns = now_ns.saturating_sub(began_ns + bytes as u64);
+        let mut wait_ns = 0;
+        if took_ns > WAIT_NS_MIN {
+            wait_ns = took_ns.min(WAIT_NS_MAX);
+            self.total_ns.fetch_add(took_ns, Relaxed);
+        }
+        follow(&self.mean_wait_ns, wait_ns, MEAN_WINDOW);
+        if IS_SAMPLING.get() {
+            return;
+        }
         let average_ns = follow(&self.average_ns, took_ns.min(SAMPLE_NS_MAX), WINDOW);
         let limit_ns = if self.is_slow.load(Relaxed) {
             WAIT_NS_MIN / 2
@@ -107,16 +130,12 @@ impl ReadWaits {
             WAIT_NS_MIN
         };
         self.is_slow.store(average_ns > limit_ns, Relaxed);
-        let mut wait_ns = 0;
-        if took_ns > WAIT_NS_MIN {
-            wait_ns = took_ns.min(WAIT_NS_MAX);
-            self.total_ns.fetch_add(took_ns, Relaxed);
+        if wait_ns > 0 {
             self.last_wait_at_ns.store(now_ns, Relaxed);
             if average_ns > limit_ns {
                 follow(&self.wait_ns, wait_ns, WINDOW);
             }
         }
-        follow(&self.mean_wait_ns, wait_ns, MEAN_WINDOW);
     }
 
     /// The same for the step with this number in a scan. Only about one in a page counts as quick.
@@ -156,8 +175,6 @@ fn follow(average: &AtomicU64, sample: u64, window: u64) -> u64 {
 
 #[cfg(test)]
 mod tests {
-    use std::cell::Cell;
-
     use super::*;
 
     #[test]
@@ -192,6 +209,24 @@ mod tests {
             assert!(!is_slow_after_waits(10));
             assert!(is_slow_after_waits(10));
         });
+    }
+
+    #[test]
+    fn samples_count_for_the_mean_wait_but_make_no_read_slow() {
+        thread_local!(static NOW_NS: Cell<u64> = const { Cell::new(0) });
+        let waits = ReadWaits::new(|| Duration::from_nanos(NOW_NS.get()));
+        let wait_often = || {
+            for _ in 0..10_000 {
+                waits.note(NOW_NS.replace(NOW_NS.get() + 1_000_000), 0);
+            }
+        };
+        ReadWaits::sampling(wait_often);
+        assert!(!waits.is_slow());
+        assert!(waits.mean() > Duration::from_micros(950));
+        wait_often();
+        assert!(waits.is_slow());
+        ReadWaits::sampling(wait_often);
+        assert!(!waits.is_slow());
     }
 
     #[test]

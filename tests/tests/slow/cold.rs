@@ -72,6 +72,23 @@ fn the_keys_of_a_read_or_a_write_are_fetched_together_while_cached_keys_are_serv
 }
 
 #[test]
+fn reads_are_no_longer_slow_once_clients_use_only_cached_keys() {
+    let (_shared, temp) = (shared(), tempfile::tempdir().unwrap());
+    let node = cold_node(temp.path(), &[]);
+    let mut client = node.client();
+    until("reads are quick", || {
+        client.asks("GET hot", "2");
+        node.info_number("backend_slow_reads") == 0
+    });
+    // The estimate of the live size still reads random pages.
+    let waited = node.info("backend_read_wait_seconds");
+    until("a sample has waited", || {
+        node.info("backend_read_wait_seconds") != waited
+    });
+    assert_eq!(node.info_number("backend_slow_reads"), 0);
+}
+
+#[test]
 fn a_backup_overlaps_its_reads_and_has_every_key() {
     let (_shared, temp) = (shared(), tempfile::tempdir().unwrap());
     let node = cold_node(temp.path(), &[]);
