@@ -25,6 +25,8 @@ const READ_TIME: Duration = Duration::from_secs(10);
 /// At such a distance about every second vote is split.
 const FAILOVER_TIME: Duration = Duration::from_secs(60);
 
+const CATCH_UP_TIME: Duration = Duration::from_secs(10);
+
 /// Longer than the default election timeout, after which openraft lets a transfer expire.
 const SLOW_SYNC: Duration = Duration::from_millis(600);
 
@@ -94,8 +96,25 @@ async fn hand_over_to_slow_successor(world: &mut World) -> Result<(), String> {
     // This member votes for the first candidate, and does not campaign itself.
     world.election_timeouts.insert(2, Duration::from_secs(30));
     start(world).await?;
+    // A successor ignores the transfer unless it has synced the whole log within its election timeout.
+    until_all_have_the_log(world).await?;
     world.delay_syncs(1, SLOW_SYNC);
     let transfer = ["RAFT.TRANSFER_LEADER", &name(1)];
     succeed(&world.wires.at(ADMIN), &client_addr(0), &transfer).await?;
     world.look()
+}
+
+async fn until_all_have_the_log(world: &World) -> Result<(), String> {
+    let began = Instant::now();
+    loop {
+        let status = world.node(0).ok_or("the leader is down")?.status();
+        let mut followers = status.members.iter().filter(|member| !member.leader);
+        if followers.all(|member| member.matched == Some(status.last_log)) {
+            return Ok(());
+        }
+        if began.elapsed() > CATCH_UP_TIME {
+            return Err(format!("a follower lags: {}", world.statuses()));
+        }
+        sleep(Duration::from_millis(10)).await;
+    }
 }
