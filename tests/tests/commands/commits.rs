@@ -224,6 +224,23 @@ fn a_script_that_publishes_waits_for_an_earlier_message_and_runs_once() {
     });
 }
 
+#[test]
+fn the_messages_of_scripts_keep_their_order_whichever_node_sends_them() {
+    let script = |text: &str| format!(r#"EVAL "redis.call('publish','c','{text}')" 0"#);
+    let transaction = |text: &str| format!("MULTI; PUBLISH other m; {}; EXEC", script(text));
+    let executed = "OK; QUEUED; QUEUED; [0 nil]";
+    on_leader_and_follower(&[], |leader, node| {
+        let mut subscriber = node.client();
+        subscriber.asks("SUBSCRIBE c", "[subscribe c 1]");
+        let mut client = node.client();
+        let requests = [script("a"), transaction("b"), transaction("c")].join("; ");
+        let replies = ["nil", executed, executed].join("; ");
+        let entries = entries_of(leader, || client.asks(&requests, &replies));
+        assert_eq!(entries, if std::ptr::eq(node, leader) { 1 } else { 2 });
+        subscriber.hears("[message c a]; [message c b]; [message c c]");
+    });
+}
+
 /// Sends `requests` behind replies that the client does not read yet, and runs `meanwhile` while the
 /// connection is stuck in their batch.
 fn behind_unread_replies(
