@@ -137,11 +137,13 @@ fn canonical(reply: &Reply, comparison: Comparison) -> String {
     format!("{kind}[{}]", groups.join(" "))
 }
 
-/// Redis 7.0 prints doubles with 17 digits, and later versions with as few as identify them.
+/// Redis 7.0 prints doubles with 17 digits. Later versions usually print as few as identify them, but
+/// 4e23 becomes 399999999999999970000000.
 fn shortest(text: &[u8]) -> String {
     let text = text.escape_ascii().to_string();
+    let is_padded = text.len() > 20 && text.trim_matches(['-', '0']).len() <= 17;
     match text.parse() {
-        Ok(double) if text.contains('e') || text.contains('.') && text.len() > 15 => {
+        Ok(double) if text.contains('e') || text.contains('.') && text.len() > 15 || is_padded => {
             format!("'{}'", kvd::resp::number::format_double(double))
         }
         _ => format!("'{text}'"),
