@@ -69,6 +69,10 @@ impl StepMarks {
         mark.map_or(StepMark::Begins, |mark| ALL[usize::from(mark & !WATCHED)])
     }
 
+    pub(crate) fn contains(&self, mark: StepMark) -> bool {
+        (0..self.0.len()).any(|position| self.at(position) == mark)
+    }
+
     pub(crate) fn is_watched(&self, position: usize) -> bool {
         self.0.get(position).is_some_and(|mark| mark & WATCHED != 0)
     }

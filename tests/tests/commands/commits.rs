@@ -235,9 +235,15 @@ fn the_messages_of_scripts_keep_their_order_whichever_node_sends_them() {
         let mut client = node.client();
         let requests = [script("a"), transaction("b"), transaction("c")].join("; ");
         let replies = ["nil", executed, executed].join("; ");
-        let entries = entries_of(leader, || client.asks(&requests, &replies));
-        assert_eq!(entries, if std::ptr::eq(node, leader) { 1 } else { 2 });
-        subscriber.hears("[message c a]; [message c b]; [message c c]");
+        let mut round = || {
+            client.asks(&requests, &replies);
+            subscriber.hears("[message c a]; [message c b]; [message c c]");
+        };
+        assert_eq!(entries_of(leader, &mut round), 1);
+        // On a follower, the first message and the others take different paths.
+        for _ in 0..50 {
+            round();
+        }
     });
 }
 

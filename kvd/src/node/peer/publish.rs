@@ -12,8 +12,8 @@ use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 use kvd_core::lock::Locked as _;
 use kvd_core::pubsub::Message;
-use tokio::sync::Notify;
-use tokio::time::{Instant, sleep};
+use tokio::sync::{Notify, oneshot};
+use tokio::time::{Instant, sleep, timeout};
 
 use crate::node::core::{AskError, Core};
 use crate::node::messages::Request;
@@ -44,6 +44,9 @@ pub(in crate::node) struct Publisher {
     /// Those that are not in the outboxes yet.
     #[new(default)]
     messages: Mutex<Vec<Message>>,
+    /// The callers of [`Publisher::flush`] that are not in the outboxes yet.
+    #[new(default)]
+    flushes: Mutex<Vec<(NodeId, oneshot::Sender<()>)>>,
     #[new(default)]
     wake: Notify,
 }
@@ -57,6 +60,16 @@ impl Publisher {
         }
     }
 
+    /// Waits until `member` has delivered the messages that were added so far, or has missed them. A
+    /// member that is far behind is not waited for beyond the peer timeout.
+    pub(in crate::node) async fn flush(&self, member: NodeId) {
+        let (waiter, flushed) = oneshot::channel();
+        self.flushes.locked().push((member, waiter));
+        self.wake.notify_one();
+        // The waiter is dropped when no earlier message is left.
+        drop(timeout(self.core.peer_timeout(), flushed).await);
+    }
+
     fn take(&self) -> Vec<Message> {
         std::mem::take(&mut *self.messages.locked())
     }
@@ -67,8 +80,12 @@ impl Publisher {
 struct Outbox {
     messages: Vec<Message>,
     bytes: usize,
-    /// A request is in flight: the next waits, so that the order is kept.
-    sending: bool,
+    /// The number of messages in flight. The next request waits for them, so that the order is kept.
+    sending: usize,
+    /// The number of messages whose requests have ended.
+    sent: usize,
+    /// Each waiter is dropped when `sent` reaches its number.
+    flushes: Vec<(usize, oneshot::Sender<()>)>,
     /// Messages were dropped since the outbox was last empty.
     losing: bool,
 }
@@ -96,9 +113,24 @@ impl Outbox {
             (bytes, count) = (bytes + message.bytes(), count + 1);
         }
         self.bytes -= bytes;
+        self.sending = count;
         let rest = self.messages.split_off(count);
         self.losing &= !rest.is_empty();
         std::mem::replace(&mut self.messages, rest)
+    }
+
+    /// Keeps `waiter` until the requests of all present messages have ended.
+    fn add_flush(&mut self, waiter: oneshot::Sender<()>) {
+        let unsent = self.sending + self.messages.len();
+        if unsent > 0 {
+            self.flushes.push((self.sent + unsent, waiter));
+        }
+    }
+
+    fn end_request(&mut self) {
+        self.sent += std::mem::take(&mut self.sending);
+        self.flushes
+            .retain(|(until, waiter)| *until > self.sent && !waiter.is_closed());
     }
 }
 
@@ -137,12 +169,14 @@ impl Publisher {
                 // First, because requests progress only while this is polled.
                 Some(to) = sending.next(), if !sending.is_empty() => {
                     if let Some(outbox) = outboxes.get_mut(&to) {
-                        outbox.sending = false;
+                        outbox.end_request();
                     }
                 }
                 // Yield, to batch further messages and let other tasks run.
                 () = self.wake.notified() => tokio::task::yield_now().await,
             }
+            // In this order, so that no flush misses a message that was added before it.
+            let flushes = std::mem::take(&mut *self.flushes.locked());
             let messages = self.take();
             let limit = self.audience.topics.output_limit();
             let bytes_max = limit
@@ -160,10 +194,9 @@ impl Publisher {
                 for message in messages.iter().filter(|message| is_own || !message.shard) {
                     outbox.add(message, &member.name, bytes_max);
                 }
-                if outbox.sending || outbox.messages.is_empty() {
+                if outbox.sending > 0 || outbox.messages.is_empty() {
                     continue;
                 }
-                outbox.sending = true;
                 let messages = outbox.take();
                 sending.push(async move {
                     let request = Request::Publish { messages };
@@ -178,6 +211,11 @@ impl Publisher {
                     }
                     id
                 });
+            }
+            for (member, waiter) in flushes {
+                if let Some(outbox) = outboxes.get_mut(&member) {
+                    outbox.add_flush(waiter);
+                }
             }
         }
     }
@@ -211,6 +249,36 @@ mod tests {
         assert_eq!(lengths(outbox.take()), [REQUEST_BYTES_MAX]);
         assert_eq!(lengths(outbox.take()), [3]);
         assert_eq!((outbox.take().len(), outbox.bytes), (0, 0));
+    }
+
+    #[test]
+    fn a_flush_waits_for_the_earlier_messages_only() {
+        let flush = |outbox: &mut Outbox| {
+            let (waiter, flushed) = oneshot::channel();
+            outbox.add_flush(waiter);
+            flushed
+        };
+        let waits = |flushed: &mut oneshot::Receiver<()>| {
+            flushed.try_recv() == Err(oneshot::error::TryRecvError::Empty)
+        };
+        let large = message(REQUEST_BYTES_MAX);
+        let mut outbox = Outbox::default();
+        assert!(!waits(&mut flush(&mut outbox)));
+
+        outbox.add(&large, "node1", WAITING_BYTES_MIN);
+        outbox.take();
+        let mut behind_one = flush(&mut outbox);
+        outbox.add(&large, "node1", WAITING_BYTES_MIN);
+        let mut behind_two = flush(&mut outbox);
+        outbox.add(&large, "node1", WAITING_BYTES_MIN);
+        assert!(waits(&mut behind_one) && waits(&mut behind_two));
+
+        outbox.end_request();
+        assert!(!waits(&mut behind_one) && waits(&mut behind_two));
+        outbox.take();
+        outbox.end_request();
+        assert!(!waits(&mut behind_two));
+        assert_eq!(outbox.messages.len(), 1);
     }
 
     #[test]

@@ -17,6 +17,7 @@ use super::queue::JobQueue;
 use super::withdrawal::ForwardedAttempts;
 use crate::node::core::Core;
 use crate::node::messages::Response;
+use crate::node::peer::publish::Publisher;
 use crate::raft::NodeId;
 use crate::raft::apply::fetch::starts_with_blocking;
 use crate::raft::entry::Group;
@@ -28,6 +29,7 @@ pub(super) struct ForwardedBatches {
     core: Arc<Core>,
     queue: Arc<JobQueue>,
     attempts: Arc<ForwardedAttempts>,
+    publisher: Arc<Publisher>,
 }
 
 impl ForwardedBatches {
@@ -40,6 +42,10 @@ impl ForwardedBatches {
         // The follower needs a definite answer before its own deadline.
         let deadline =
             Instant::now() + forward_patience(&self.core) - self.core.settings.write_timeout;
+        let publishing_origin = groups
+            .iter()
+            .find(|group| returns_messages(group))
+            .map(|group| group.origin);
         let mut jobs = Vec::with_capacity(groups.len());
         let queue = |mut group: Group| {
             group.is_attempt = begins_with_pop(&group);
@@ -70,6 +76,10 @@ impl ForwardedBatches {
                 Ok(Outcome::Unknown | Outcome::TimedOut) | Err(_) => unknown = true,
             }
         }
+        if let Some(origin) = publishing_origin {
+            // Otherwise the returned messages could overtake those of earlier scripts.
+            self.publisher.flush(origin).await;
+        }
         match (unknown, refused, written.is_empty()) {
             (false, false, _) => Response::Done(written),
             (false, true, true) => Response::Refused,
@@ -93,6 +103,12 @@ impl ForwardedBatches {
             Response::Refused
         }
     }
+}
+
+/// Whether the origin publishes messages of the batch's scripts when it gets the response.
+fn returns_messages(group: &Group) -> bool {
+    let steps = group.steps.as_ref();
+    steps.is_some_and(|steps| steps.contains(StepMark::BeginsReturningMessages))
 }
 
 /// Restores [`Group::is_attempt`], which is not on the wire. A pop inside a transaction never waits.

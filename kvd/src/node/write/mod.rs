@@ -140,7 +140,7 @@ impl Proposer {
         let appender = Arc::new(Appender {
             core: core.clone(),
             time,
-            publisher,
+            publisher: publisher.clone(),
             metrics,
             access,
             queue: queue.clone(),
@@ -161,7 +161,7 @@ impl Proposer {
             deadlines: deadlines.clone(),
         };
         Proposer {
-            forwarded: ForwardedBatches::new(core.clone(), queue.clone(), attempts),
+            forwarded: ForwardedBatches::new(core.clone(), queue.clone(), attempts, publisher),
             core,
             queue,
             distance,

@@ -116,21 +116,6 @@ impl BatchStep {
         self.messages().next().is_some()
     }
 
-    pub(super) fn runs_script(&self) -> bool {
-        self.commands().any(Request::runs_script)
-    }
-
-    /// Whether it is a transaction with a script after a PUBLISH. The connection then sends the
-    /// messages of its scripts too, instead of the leader.
-    pub(super) fn returns_messages(&self) -> bool {
-        matches!(self, BatchStep::Transaction(_))
-            && self
-                .parts()
-                .iter()
-                .skip_while(|part| !part.publishes())
-                .any(BatchStep::runs_script)
-    }
-
     /// The keys that must be unchanged, if there are any.
     pub(super) fn watched(&self) -> Option<&Watched> {
         match self {

@@ -9,6 +9,9 @@
 //! ```
 //!
 //! No script can give a push reply. Its own reply stays encoded, since it may have the greatest depth.
+//!
+//! The leader answers a forwarded batch with such a transaction only after its earlier messages have
+//! reached the follower (see `node::write::forwarded`).
 
 use kvd_core::pubsub::Message;
 use kvd_core::resp::Reply;

@@ -43,7 +43,6 @@ pub(super) struct ProposalRules<'a> {
     pub(super) marks_steps: bool,
     has_local_reads: bool,
     bytes_max: usize,
-    host: &'a dyn Host,
     topics: &'a Topics,
     blocked: &'a BlockedClients,
     /// The last proposal ends before a step that would pass a woken worker.
@@ -65,7 +64,6 @@ impl<'a> ProposalRules<'a> {
             marks_steps: host.feature_level() >= STEPS_LEVEL && !commands(steps).any(adds_reply),
             has_local_reads: session.read_level() == ReadLevel::Local,
             bytes_max: host.limits().group_bytes_max,
-            host,
             topics: &host.audience().topics,
             blocked,
             ends_for_worker: false,
@@ -93,12 +91,11 @@ impl<'a> ProposalRules<'a> {
             let mut joins = self.may_share(step) && bytes <= self.bytes_max;
             if first.attempt().is_some() {
                 // A job must not wait for a slow script.
-                joins &= !step.runs_script();
+                joins &= !step.commands().any(Request::runs_script);
             } else {
                 // A client's close withdraws its attempts, but not the writes before them.
                 joins &= step.attempt().is_none();
             }
-            joins &= !self.could_overtake(step, &steps[..len]);
             if !self.marks_steps
                 && let BatchStep::Command(request) = step
             {
@@ -157,18 +154,6 @@ impl<'a> ProposalRules<'a> {
                 .spec
                 .keys_of(&pop.args.slices())
                 .any(|key| self.blocked.awaited().is_awaited(pop.db, key))
-    }
-
-    /// Whether the messages of a step's scripts could arrive before those of `earlier` scripts, which a
-    /// follower gets from the leader.
-    fn could_overtake(&self, step: &BatchStep, earlier: &[BatchStep]) -> bool {
-        // A script between two such steps ends the proposal if it publishes.
-        step.returns_messages()
-            && earlier
-                .iter()
-                .take_while(|step| !step.returns_messages())
-                .any(BatchStep::runs_script)
-            && self.host.leading_runtime().is_none()
     }
 
     /// Whether a subscriber could see the keyspace events of later writes before this message. The

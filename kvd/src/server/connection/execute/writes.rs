@@ -12,6 +12,7 @@ use crate::raft::steps::StepMark;
 use crate::server::connection::batch::BatchStep;
 use crate::server::host::internal;
 use crate::server::proposed::{BatchError, Extent};
+use crate::server::request::Request;
 use crate::server::session::{Session, Watched};
 use crate::server::writes::{Division, LoggedRequest, Writer};
 
@@ -133,11 +134,14 @@ impl StepProposer {
     }
 
     fn first_mark(&self, step: &BatchStep, follows_message: bool) -> StepMark {
+        let runs_script =
+            |step: &BatchStep| self.marks_steps && step.commands().any(Request::runs_script);
+        let mut after_own_message = step.parts().iter().skip_while(|part| !part.publishes());
         match step {
-            _ if self.marks_steps && step.returns_messages() => StepMark::BeginsReturningMessages,
-            _ if self.marks_steps && follows_message && step.runs_script() => {
-                StepMark::BeginsAfterMessage
+            BatchStep::Transaction(_) if after_own_message.any(runs_script) => {
+                StepMark::BeginsReturningMessages
             }
+            _ if follows_message && runs_script(step) => StepMark::BeginsAfterMessage,
             _ if step.attempt().is_some() => StepMark::BeginsAttempt,
             _ if step.writes() => StepMark::Begins,
             // A point read costs no more than the write of its value.
