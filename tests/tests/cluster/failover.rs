@@ -146,6 +146,12 @@ fn a_write_waits_for_the_next_leader_during_log_purges() {
             until("the log is purged", || {
                 survivor.info_number("raft_purged_index") > cut
             });
+            // A restarted member may still need a snapshot, and the survivors are no majority until then.
+            let committed = nodes[first].info_number("raft_commit_index");
+            until("every member has caught up", || {
+                let is_applied = |node: &Node| node.info_number("raft_applied_index") >= committed;
+                nodes.iter().all(is_applied)
+            });
             let mut client = survivor.client();
             client.call(&["SET", "gap", "first"]);
             let began = Instant::now();
