@@ -115,6 +115,30 @@ mod points {
         "served_undecided",
         // The source of a move accepts writes to slots that it has frozen.
         "written_frozen",
+        // A restarted voter forgets its promise.
+        "forgotten_promise",
+        // A sidelined voter votes in spite of its promise.
+        "sidelined_promise",
+        // A promise does not hold back the member's vote for itself.
+        "own_vote",
+        // A promise lasts as long as the voter's own timeouts say.
+        "timed_promise",
+        // A promise binds only a voter whose own read level is `lease`.
+        "unwanted_promise",
+        // The leader takes the barrier's answer, which is all that older versions know, for a promise.
+        "unbound_answer",
+        // A leader keeps its lease when it transfers leadership.
+        "leased_transfer",
+        // The transfer of an earlier term releases a voter from its present promise.
+        "late_transfer",
+        // A lease counts from the voter's reply.
+        "lease_from_reply",
+        // A follower's request for a read index renews the lease.
+        "lease_from_request",
+        // A lease lasts as long as its promises, whatever the rates of the clocks.
+        "no_margin",
+        // One promise is enough, even if the cluster has grown beyond three voters.
+        "any_promise",
     ];
 
     static PLANTED: OnceLock<&'static str> = OnceLock::new();

@@ -79,7 +79,8 @@ pub(crate) const SWAP_HISTORY_LEVEL: u16 = 12;
 /// An entry carries the limit on the memory of its commands.
 pub const COMMAND_LIMIT_LEVEL: u16 = 12;
 
-/// The log marks its flushes, which an earlier version cannot read.
+/// The log marks its flushes, which an earlier version cannot read. A member with such a log also
+/// makes the promises that a leader's lease rests on.
 pub const FLUSH_MARKS_LEVEL: u16 = 13;
 
 /// A release of Redis whose behaviour kvd follows.

@@ -12,9 +12,9 @@ use kvd_core::storage;
 
 use super::service::Service;
 use crate::admission::Admission;
-use crate::config::Values;
+use crate::config::{Consistency, Values};
 use crate::metrics::status::Hang;
-use crate::node::{ConfigLimits, Node, ReadLevel, Reading, Status};
+use crate::node::{ConfigLimits, Node, Reading, Status};
 use crate::push::Audience;
 use crate::raft::NodeId;
 use crate::raft::entry::Group;
@@ -48,8 +48,11 @@ impl<S: Service> Host for Adapter<S> {
         fn client_capacity() -> usize;
     }
 
-    async fn read(&self, level: ReadLevel, after: u64) -> Result<Reading, Reply> {
-        self.0.read(level, after).await
+    async fn read(&self, level: Consistency, after: u64) -> Result<Reading, Reply> {
+        match self.0.as_node() {
+            Some(node) if level == Consistency::Lease => node.read_at(level, after).await,
+            _ => self.0.read(level.into(), after).await,
+        }
     }
 
     async fn topology(&self, hold: Duration) -> Result<Status, Reply> {
@@ -220,7 +223,7 @@ mod tests {
     impl Service for FirstRelease {
         never_called! {
             async fn propose(Group, Option<Early>) -> Result<Written, Reply>;
-            async fn read(ReadLevel, u64) -> Result<Reading, Reply>;
+            async fn read(u64) -> Result<Reading, Reply>;
             fn engine_failed(&storage::Error);
             async fn tick() -> Result<(), Reply>;
             fn audience() -> &Audience;

@@ -4,8 +4,8 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use crate::config::{
-    ArchiveSettings, ConfigLimits, DebugCommand, LogLevel, MemoryPlan, NodeConfig, ReadLevel,
-    RedirectMode, Released, Values,
+    ArchiveSettings, ConfigLimits, Consistency, DebugCommand, LogLevel, MemoryPlan, NodeConfig,
+    ReadLevel, RedirectMode, Released, Values,
 };
 use crate::push::Events;
 
@@ -26,11 +26,11 @@ macro_rules! subset {
         impl Subset for $name {
             fn of(values: &Values) -> Self {
                 let values = values.clone();
-                $name { $($field: values.$setting,)+ }
+                $name { $($field: values.$setting.into(),)+ }
             }
 
             fn over(self, values: Values) -> Values {
-                Values { $($setting: self.$field,)+ ..values }
+                Values { $($setting: self.$field.into(),)+ ..values }
             }
         }
     };
@@ -207,6 +207,24 @@ subset! {
         pub slow_log_max: usize = slowlog_max_len,
         /// The latency monitor's threshold; zero disables it.
         pub spike: Duration = latency_monitor_threshold,
+    }
+}
+
+impl From<ReadLevel> for Consistency {
+    fn from(level: ReadLevel) -> Self {
+        match level {
+            ReadLevel::Linearizable => Consistency::Linearizable,
+            ReadLevel::Local => Consistency::Local,
+        }
+    }
+}
+
+impl From<Consistency> for ReadLevel {
+    fn from(level: Consistency) -> Self {
+        match level {
+            Consistency::Linearizable | Consistency::Lease => ReadLevel::Linearizable,
+            Consistency::Local => ReadLevel::Local,
+        }
     }
 }
 

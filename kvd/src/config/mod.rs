@@ -59,6 +59,8 @@ pub(crate) use self::inert::InertParameters;
 pub(crate) use self::memory::MemoryPlan;
 #[doc(hidden)]
 pub use self::memory::default_memory_budget;
+#[doc(hidden)]
+pub use self::policy::Consistency;
 pub use self::policy::{
     ConfigLimits, DebugCommand, LogFormat, LogLevel, ReadLevel, RedirectMode, entry_bytes_within,
 };

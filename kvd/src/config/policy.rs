@@ -22,6 +22,18 @@ pub enum ReadLevel {
     Local,
 }
 
+/// A value of `--read-level`. It succeeds [`ReadLevel`], which cannot grow.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[doc(hidden)]
+pub enum Consistency {
+    /// Sees every write that was acknowledged before the read began. It depends on no clock.
+    Linearizable,
+    /// The same, but the leader may rely on its lease instead of asking a majority.
+    Lease,
+    /// Sees this node's applied state, which includes at least the connection's own writes.
+    Local,
+}
+
 /// How a follower handles a write.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum RedirectMode {

@@ -17,9 +17,9 @@ use super::syntax::{
 };
 use super::units::{MICROSECOND, MILLISECOND, SECOND};
 use super::{
-    ADDR, ArchiveSettings, BACKEND, ClientAuth, ConfigLimits, DIRECTORY, DebugCommand,
+    ADDR, ArchiveSettings, BACKEND, ClientAuth, ConfigLimits, Consistency, DIRECTORY, DebugCommand,
     ELECTION_TIMEOUT, HEARTBEAT, InertParameters, LOG_BYTES, LogLevel, MemoryPlan, RAFT_ADDR,
-    RaftTls, ReadLevel, RedirectMode, address, archive, engine_option, members,
+    RaftTls, RedirectMode, address, archive, engine_option, members,
 };
 use crate::push::{Events, OutputLimit};
 
@@ -219,9 +219,10 @@ settings! {
         insecure_raft: bool = false, Bool, Switch;
     }
     "Clients" {
-        /// Default read consistency. A linearizable read sees every acknowledged write; a local
+        /// Default read consistency. A linearizable read sees every acknowledged write. With lease,
+        /// the leader spares it a round trip by relying on the rates of the members' clocks. A local
         /// read may be stale but needs no leader
-        read_level: ReadLevel = ReadLevel::Linearizable, READ_LEVELS, Live;
+        read_level: Consistency = Consistency::Linearizable, READ_LEVELS, Live;
         /// Refuse local reads when the node's data may be older than this; 0 means no limit
         max_staleness: Option<Duration> = None, OffAt("0", Time(MILLISECOND, 0..=I64_MAX));
         /// Whether a follower forwards writes to the leader or redirects with MOVED; auto
@@ -506,9 +507,10 @@ const REDIS_VERSIONS: Choice<Redis> = Choice(&[
     (Redis::V7_4, &["7.4", Redis::V7_4.version()]),
 ]);
 
-const READ_LEVELS: Choice<ReadLevel> = Choice(&[
-    (ReadLevel::Linearizable, &["linearizable"]),
-    (ReadLevel::Local, &["local"]),
+const READ_LEVELS: Choice<Consistency> = Choice(&[
+    (Consistency::Linearizable, &["linearizable"]),
+    (Consistency::Lease, &["lease"]),
+    (Consistency::Local, &["local"]),
 ]);
 
 const REDIRECT_MODES: Choice<RedirectMode> = Choice(&[

@@ -1,6 +1,8 @@
 //! The system clock: the only place that reads wall time.
 
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use rustix::time::{ClockId, clock_gettime};
 
 use crate::env::Clock;
 
@@ -17,4 +19,15 @@ impl Clock for SystemClock {
         now.duration_since(UNIX_EPOCH)
             .map_or(0, |since| since.as_micros() as u64)
     }
+}
+
+/// The operating system's monotonic clock that counts suspension, which `Instant` does not.
+pub(super) fn since_boot() -> Duration {
+    #[cfg(target_os = "linux")]
+    let clock = ClockId::Boottime;
+    // On macOS this is the one that counts it.
+    #[cfg(not(target_os = "linux"))]
+    let clock = ClockId::Monotonic;
+    let now = clock_gettime(clock);
+    Duration::new(now.tv_sec as u64, now.tv_nsec as u32)
 }

@@ -213,6 +213,12 @@ pub trait Clock: Send + Sync {
     fn wall_ms(&self) -> u64 {
         self.wall_us() / 1000
     }
+
+    /// Monotonic time that also counts while the machine is suspended. A lease is timed by it.
+    #[doc(hidden)]
+    fn since_boot(&self) -> std::time::Duration {
+        clock::since_boot()
+    }
 }
 
 /// The environment of one node.

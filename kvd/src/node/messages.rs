@@ -35,6 +35,9 @@ pub(super) enum Request {
     Barrier { term: u64 },
     /// Asks the member to confirm that it has not voted in a term above `term`.
     Stand { term: u64 },
+    /// Asks the member to promise that it will not vote in a term above `term` for a while. Needs
+    /// level 13.
+    Promise { term: u64 },
     /// Asks for the member's part of the cluster status.
     Status,
     /// Asks how well the member could lead.
@@ -110,6 +113,8 @@ pub(super) enum Response {
     Unknown,
     /// The member has not voted in a higher term.
     Stands,
+    /// The member has made the promise; see `lease`.
+    Promised,
     /// A read is linearizable once this index is applied. `time_ms` is the leader's time.
     Barrier { index: u64, time_ms: u64 },
     /// The reply for the client.
@@ -161,6 +166,7 @@ const FORWARD_ALONE: u8 = 32;
 const CLIENT_GONE: u8 = 33;
 const REPORT: u8 = 34;
 const PROBE: u8 = 35;
+const PROMISE: u8 = 36;
 
 /// [`Request::Status`] travels as a `Stand` for this term. Release 0.1.0 answers that quietly, but
 /// logs a warning for each request of an unknown kind.
@@ -185,6 +191,7 @@ const STANDS: u8 = 10;
 const ABSENT_ARE: u8 = 11;
 const LIMITS_ARE: u8 = 12;
 const PUBLISHED: u8 = 13;
+const PROMISED: u8 = 14;
 
 /// Writes a message's kind and the numbers that follow it.
 fn put(out: &mut Vec<u8>, kind: u8, numbers: &[u64]) {
@@ -216,6 +223,7 @@ impl Request {
             }
             Request::Barrier { term } => put(&mut out, BARRIER, &[*term]),
             Request::Stand { term } => put(&mut out, STAND, &[*term]),
+            Request::Promise { term } => put(&mut out, PROMISE, &[*term]),
             Request::Fitness => put(&mut out, STAND, &[FITNESS_TERM]),
             Request::Status => put(&mut out, STAND, &[STATUS_TERM]),
             Request::Join(JoinRequest {
@@ -315,6 +323,9 @@ impl Request {
                 CHECKPOINT_TERM => Request::Ticket(Chore::Checkpoint),
                 term => Request::Stand { term },
             },
+            PROMISE => Request::Promise {
+                term: r.u64("request")?,
+            },
             JOIN => Request::Join(JoinRequest {
                 name: r.text("request")?,
                 raft_addr: r.text("request")?,
@@ -405,6 +416,7 @@ impl Response {
             Response::Refused => out.push(REFUSED),
             Response::Unknown => out.push(UNKNOWN),
             Response::Stands => out.push(STANDS),
+            Response::Promised => out.push(PROMISED),
             Response::Absent(members) => {
                 out.push(ABSENT_ARE);
                 put_list(&mut out, members, |out, id| out.extend(id.to_le_bytes()));
@@ -452,6 +464,7 @@ impl Response {
             REFUSED => Response::Refused,
             UNKNOWN => Response::Unknown,
             STANDS => Response::Stands,
+            PROMISED => Response::Promised,
             BARRIER_AT => Response::Barrier {
                 index: r.u64("response")?,
                 time_ms: r.u64("response")?,

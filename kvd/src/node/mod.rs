@@ -6,6 +6,7 @@ mod core;
 mod disk;
 pub(crate) mod error;
 mod judge;
+mod lease;
 mod lifecycle;
 mod membership;
 mod messages;
@@ -52,12 +53,11 @@ pub use self::types::{
     ConfigLimits, Early, JoinRequest, MemberStatus, ReadLevel, Reading, RedirectMode, Role, Status,
     Written,
 };
-use self::upkeep::budgets::Budgets;
 use crate::access::Access;
 use crate::admission::Admission;
 pub use crate::compat::node::Parts;
 pub use crate::compat::settings::Settings;
-use crate::config::{Released, Values};
+use crate::config::{Consistency, Released, Values};
 use crate::env::Watched as _;
 use crate::metrics::Metrics;
 use crate::metrics::shards::ShardsStatus;
@@ -193,6 +193,11 @@ impl Node {
     ///
     /// `CLUSTERDOWN` when no leader confirms in time, `LOADING`, `NOCLUSTER`.
     pub async fn read(&self, level: ReadLevel, after: u64) -> Result<Reading, Reply> {
+        self.read_at(level.into(), after).await
+    }
+
+    /// As [`read`](Self::read), at any of the read levels.
+    pub(crate) async fn read_at(&self, level: Consistency, after: u64) -> Result<Reading, Reply> {
         self.serving()?.barrier.read(level, after).await
     }
 
@@ -443,6 +448,7 @@ impl Node {
         let mut lines = report::info::raft_info(&self.status(), disk, addrs, metrics);
         if let Ok(services) = self.serving() {
             lines.extend(report::info::member_info(&services.core, &services.levels));
+            lines.extend(report::info::read_info(&services.barrier, &services.lease));
         }
         lines
     }
@@ -609,8 +615,7 @@ impl Node {
 
     /// Takes over the settings that CONFIG SET may change.
     pub(crate) fn reconfigure(&self, settings: &Values) {
-        *self.resources().budgets() = Budgets::new(settings);
-        self.resources().willingness.configure(settings);
+        self.resources().reconfigure(settings);
         self.lifecycle.impose_budgets();
     }
 

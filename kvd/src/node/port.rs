@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use derive_new::new;
+use kvd_core::planted;
 use kvd_core::pubsub::Message;
 use kvd_core::resp::Reply;
 use tokio::sync::{Mutex, oneshot, watch};
@@ -212,6 +213,7 @@ impl PeerPort {
                 true => Response::Stands,
                 false => Response::Refused,
             },
+            Request::Promise { term } => services.lease.promise(term),
             Request::Status => services.reporter.answer_status(),
             Request::Fitness => core.answer_fitness(),
             Request::Report(fitness) => {
@@ -238,6 +240,10 @@ impl PeerPort {
             Request::FetchUsers { known } => services.users.users_after(known).await,
             Request::PushUsers { index, stored } => services.users.receive(index, stored).await,
             Request::Barrier { term } => {
+                if planted!("lease_from_request") {
+                    let now = core.env.clock.since_boot();
+                    services.lease.record(asker, term, now);
+                }
                 match services.barrier.confirm(Some((asker, term))).await {
                     Some(point) => Response::Barrier {
                         index: point.index,

@@ -3,10 +3,12 @@
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use kvd_core::lock::Locked as _;
+use tokio::sync::watch;
 
 use super::core::Core;
 use super::core::fitness::Willingness;
 use super::disk::DiskGuard;
+use super::lease::Lease;
 use super::membership::Membership;
 use super::membership::announce::{Announcer, Moved};
 use super::membership::feature_level::Levels;
@@ -30,7 +32,7 @@ use super::users::Users;
 use super::write::{Origins, Proposer, ScriptRunner};
 use crate::access::Access;
 use crate::admission::Admission;
-use crate::config::Values;
+use crate::config::{Consistency, Values};
 use crate::data_dir::DataDir;
 use crate::push::Audience;
 use crate::routing::Routing;
@@ -41,6 +43,8 @@ pub(super) struct Resources {
     pub(super) dir: SharedDir,
     pub(super) disk: Arc<DiskGuard>,
     pub(super) willingness: Arc<Willingness>,
+    /// Whether the read level is `lease`.
+    pub(super) wants_lease: watch::Sender<bool>,
     pub(super) budgets: Arc<Mutex<Budgets>>,
     pub(super) metrics: Arc<NodeMetrics>,
     pub(super) admission: Arc<Admission>,
@@ -64,6 +68,7 @@ impl Resources {
         let admission = Admission::new(budgets.memory());
         Resources {
             willingness,
+            wants_lease: watch::Sender::new(settings.read_level == Consistency::Lease),
             disk: Arc::new(DiskGuard::new(
                 dir.path(),
                 dir.engine(),
@@ -85,6 +90,14 @@ impl Resources {
         }
     }
 
+    /// Takes over the settings after CONFIG SET.
+    pub(super) fn reconfigure(&self, settings: &Values) {
+        *self.budgets() = Budgets::new(settings);
+        self.willingness.configure(settings);
+        self.wants_lease
+            .send_replace(settings.read_level == Consistency::Lease);
+    }
+
     pub(super) fn budgets(&self) -> MutexGuard<'_, Budgets> {
         self.budgets.locked()
     }
@@ -95,6 +108,7 @@ impl Resources {
 pub(super) struct Services {
     pub(super) core: Arc<Core>,
     pub(super) time: Arc<Timekeeper>,
+    pub(super) lease: Arc<Lease>,
     pub(super) barrier: Arc<Barrier>,
     pub(super) publisher: Arc<Publisher>,
     pub(super) proposer: Arc<Proposer>,
@@ -139,7 +153,13 @@ impl Services {
         let core = Arc::new(core);
         let time = Arc::new(Timekeeper::new(core.clone(), last_index_at_start));
         let inherited = core.log.stats().last_index;
-        let barrier = Arc::new(Barrier::new(core.clone(), time.clone(), inherited));
+        let lease = Arc::new(Lease::new(core.clone(), resources.wants_lease.subscribe()));
+        let barrier = Arc::new(Barrier::new(
+            core.clone(),
+            time.clone(),
+            lease.clone(),
+            inherited,
+        ));
         let publisher = Arc::new(Publisher::new(
             core.clone(),
             audience.clone(),
@@ -228,6 +248,7 @@ impl Services {
         Services {
             core,
             time,
+            lease,
             barrier,
             publisher,
             proposer,

@@ -8,6 +8,7 @@ pub(crate) mod fixtures;
 pub(crate) mod large;
 pub mod log;
 pub mod phases;
+pub(crate) mod promises;
 pub mod reply_codec;
 mod slow_delete;
 pub mod snapshot;

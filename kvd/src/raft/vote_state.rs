@@ -13,9 +13,10 @@ use std::time::Duration;
 use kvd_core::lock::Locked as _;
 use kvd_core::planted;
 use tokio::sync::watch;
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep_until};
 
-use super::types::LogId;
+use super::promises::Promises;
+use super::types::{LogId, Vote};
 
 /// A node's latest vote and commit state.
 #[derive(Debug, Default)]
@@ -28,6 +29,7 @@ pub struct Standing {
     majority_seen_at: Mutex<Option<Instant>>,
     wanted: watch::Sender<()>,
     restraint: Mutex<Restraint>,
+    promises: Promises,
 }
 
 /// Enough to apply a short entry and to plan the pops that it allows.
@@ -88,6 +90,26 @@ impl Standing {
     /// Whether this node has neither voted in a term above `term` nor followed a leader of one.
     pub fn stands_by(&self, term: u64) -> bool {
         self.term() <= term || planted!("unheld_barrier")
+    }
+
+    pub(crate) fn promises(&self) -> &Promises {
+        &self.promises
+    }
+
+    /// Waits until no promise holds `vote` back. The node makes no further promise meanwhile.
+    pub(crate) async fn keep_promises(&self, vote: &Vote) {
+        let term = vote.leader_id.term;
+        if vote.committed {
+            // The election is over, so the leases of earlier terms are too.
+            self.promises.end_leases(term.saturating_sub(1));
+        }
+        if let Some(until) = self.promises.close(term)
+            && !(planted!("sidelined_promise") && self.restraint.locked().is_sidelined)
+        {
+            // Others must not cut the election short meanwhile, as with a slow disk.
+            let _waiting = self.wait_for_disk();
+            sleep_until(until).await;
+        }
     }
 
     /// Records that entries up to `id` are committed.

@@ -16,12 +16,10 @@ use super::proposed::Proposed;
 use super::settings::LiveSettings;
 use crate::access::Access;
 use crate::admission::Admission;
-use crate::config::Values;
+use crate::config::{Consistency, Values};
 use crate::metrics::Metrics;
 use crate::metrics::status::Hang;
-use crate::node::{
-    ConfigLimits, JoinRequest, MemberStatus, Node, ReadLevel, Reading, ReplySpool, Status,
-};
+use crate::node::{ConfigLimits, JoinRequest, MemberStatus, Node, Reading, ReplySpool, Status};
 use crate::push::Audience;
 use crate::raft::NodeId;
 use crate::raft::entry::Group;
@@ -46,7 +44,7 @@ pub trait Host: Send + Sync + 'static {
     fn has_recent_majority(&self) -> bool;
 
     /// A consistent view at the freshness of `level`. A local view includes at least entry `after`.
-    async fn read(&self, level: ReadLevel, after: u64) -> Result<Reading, Reply>;
+    async fn read(&self, level: Consistency, after: u64) -> Result<Reading, Reply>;
     /// Waits until `condition` holds. The error is the reply of a command that depends on it.
     async fn ensure(&self, condition: Condition) -> Result<(), Reply>;
     /// Reports a failed engine read, which stops the node.
@@ -260,8 +258,8 @@ impl Host for Node {
         Proposed::by(self, group).await
     }
 
-    async fn read(&self, level: ReadLevel, after: u64) -> Result<Reading, Reply> {
-        Node::read(self, level, after).await
+    async fn read(&self, level: Consistency, after: u64) -> Result<Reading, Reply> {
+        Node::read_at(self, level, after).await
     }
 
     async fn ensure(&self, condition: Condition) -> Result<(), Reply> {

@@ -127,6 +127,12 @@ impl Opener {
             Arc::new(move |reason: &str| fatal(crate::exit_code::IO, reason)),
         )?;
         crash_point!("open_log_after");
+        // The stored vote need not show that its candidate has won, and has been given promises.
+        if let Some(vote) = log.state().vote
+            && vote.leader_id.voted_for != identity.node
+        {
+            log.standing().promises().inherit(vote.leader_id.term);
+        }
         if let Some(applied) = applied
             && newest_spool == Some(applied.index)
         {

@@ -221,9 +221,13 @@ impl Lifecycle {
             }
         }
         tasks.push(self.spawn(services.levels.clone().run()));
-        if core.log.can_mark_flushes() {
-            tasks.push(self.spawn(log_format::upgrade(core.clone())));
-        }
+        let (upgrading, lease) = (core.clone(), services.lease.clone());
+        tasks.push(self.spawn(async move {
+            // Releases that cannot read the new format know no promises either.
+            if log_format::upgrade(&upgrading).await {
+                lease.run().await;
+            }
+        }));
         let (scope, runtime) = (&self.setup.scope, &self.setup.watchdog_runtime);
         tasks.push(
             scope

@@ -22,6 +22,7 @@ fn requests_survive_the_round_trip() {
         },
         Request::Barrier { term: 3 },
         Request::Stand { term: 4 },
+        Request::Promise { term: 5 },
         Request::Status,
         Request::Fitness,
         Request::Hang(None),
@@ -88,6 +89,7 @@ fn responses_survive_the_round_trip() {
         Response::Refused,
         Response::Unknown,
         Response::Stands,
+        Response::Promised,
         Response::Absent(vec![3, 8]),
         Response::Barrier {
             index: 4,

@@ -11,6 +11,8 @@
 //! term, which with three voters completes the majority. Further voters are asked only if responses
 //! are late.
 //!
+//! With `--read-level lease`, a client's read on the leader skips the round while the [`Lease`] holds.
+//!
 //! openraft's own ReadIndex is not used: it can credit a late acknowledgement to a later request.
 //!
 //! Staleness counts from the start of the last applied round, because a follower can receive
@@ -34,10 +36,12 @@ use tokio::sync::{Notify, Semaphore, oneshot};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::core::{Core, Leadership};
+use super::lease::Lease;
 use super::messages::{Request, Response};
 use super::time::Timekeeper;
-use super::types::{ReadLevel, Reading};
+use super::types::Reading;
 use super::write::ENTRIES_IN_FLIGHT_MAX;
+use crate::config::Consistency;
 use crate::raft::apply::position::Position;
 use crate::raft::{Member, NodeId};
 use crate::{env, outcome};
@@ -66,6 +70,7 @@ pub(super) struct ReadPoint {
 pub(super) struct Barrier {
     core: Arc<Core>,
     time: Arc<Timekeeper>,
+    lease: Arc<Lease>,
     /// An earlier run may have acknowledged the entries up to this index.
     inherited: u64,
     #[new(default)]
@@ -86,6 +91,19 @@ pub(super) struct Barrier {
     /// The applied state was current at this time.
     #[new(default)]
     fresh_at: Mutex<Option<Instant>>,
+    /// Clients' reads at the level `lease` that needed no round.
+    #[new(default)]
+    pub(super) lease_reads: AtomicU64,
+    /// Clients' reads that waited for a round.
+    #[new(default)]
+    pub(super) round_reads: AtomicU64,
+}
+
+/// The origin of a linearizable read.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Caller {
+    Node,
+    Client { accepts_lease: bool },
 }
 
 /// A read waiting for a round.
@@ -129,19 +147,28 @@ impl Drop for Served<'_> {
 
 impl Barrier {
     /// A consistent view at the freshness of `level` that includes at least entry `after`.
-    pub(super) async fn read(&self, level: ReadLevel, after: u64) -> Result<Reading, Reply> {
-        match level {
-            ReadLevel::Linearizable => self.read_linearizable(true).await,
-            ReadLevel::Local => self.read_local(after).await,
+    pub(super) async fn read(&self, level: Consistency, after: u64) -> Result<Reading, Reply> {
+        if level == Consistency::Local {
+            return self.read_local(after).await;
         }
+        let accepts_lease = level == Consistency::Lease;
+        self.read_linearizable(Caller::Client { accepts_lease })
+            .await
     }
 
     /// A linearizable view for the node's own work, where READONLY is no remedy.
     pub(super) async fn pass(&self) -> Result<Reading, Reply> {
-        self.read_linearizable(false).await
+        self.read_linearizable(Caller::Node).await
     }
 
-    async fn read_linearizable(&self, is_client: bool) -> Result<Reading, Reply> {
+    async fn read_linearizable(&self, caller: Caller) -> Result<Reading, Reply> {
+        let is_client = caller != Caller::Node;
+        let accepts_lease = matches!(
+            caller,
+            Caller::Client {
+                accepts_lease: true
+            }
+        );
         let no_quorum = if is_client {
             outcome::no_read_quorum
         } else {
@@ -161,7 +188,20 @@ impl Barrier {
             let deadline = Instant::now() + self.core.settings.hold;
             let applied = self.core.readable(point.index, deadline).await;
             applied.ok_or_else(|| self.core.busy_or(no_quorum))?;
+            if accepts_lease {
+                self.lease_reads.fetch_add(1, Ordering::Relaxed);
+            }
             return self.reading(point.time_ms);
+        }
+        if accepts_lease && let Some(point) = self.point_under_lease() {
+            let deadline = Instant::now() + self.core.settings.hold;
+            let applied = self.core.readable(point.index, deadline).await;
+            applied.ok_or_else(|| self.core.behind_or(no_quorum))?;
+            self.lease_reads.fetch_add(1, Ordering::Relaxed);
+            return self.reading(point.time_ms);
+        }
+        if is_client {
+            self.round_reads.fetch_add(1, Ordering::Relaxed);
         }
         let (done, wait) = oneshot::channel();
         let since = Instant::now();
@@ -378,6 +418,18 @@ impl Barrier {
                 else => return None,
             }
         }
+    }
+
+    /// The read point that [`Self::confirm`] would give, if the lease makes its round needless.
+    fn point_under_lease(&self) -> Option<ReadPoint> {
+        let Leadership::Mine { term } = self.core.leadership() else {
+            return None;
+        };
+        let time_ms = self.time.running_time(term)?;
+        // Taken before the lease is checked, so a pause between the two does no harm.
+        let index = self.core.log.standing().committed_in(term)?.index;
+        let point = ReadPoint { index, time_ms };
+        self.lease.holds(term).then_some(point)
     }
 
     /// The read point of a sole voter, which needs no round.

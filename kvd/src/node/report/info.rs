@@ -8,8 +8,10 @@ use crate::config::ArchiveSettings;
 use crate::metrics::status::ArchiveStatus;
 use crate::node::core::Core;
 use crate::node::disk::DiskGuard;
+use crate::node::lease::Lease;
 use crate::node::membership::feature_level::Levels;
 use crate::node::peer::client_addrs::ClientAddrs;
+use crate::node::read::Barrier;
 use crate::node::setup::NodeMetrics;
 use crate::node::types::{Role, Status};
 
@@ -154,6 +156,19 @@ pub(in crate::node) fn member_info(core: &Core, levels: &Levels) -> Vec<(String,
         .into_iter()
         .map(|(name, value)| (name.to_owned(), value));
     own.chain(core.log.info()).collect()
+}
+
+/// The lines about how clients' linearizable reads were confirmed.
+pub(in crate::node) fn read_info(barrier: &Barrier, lease: &Lease) -> Vec<(String, String)> {
+    let leased = barrier.lease_reads.load(Ordering::Relaxed);
+    let by_round = barrier.round_reads.load(Ordering::Relaxed);
+    let lines = [
+        ("raft_has_lease", u8::from(lease.is_in_use()).to_string()),
+        ("raft_lease_reads", leased.to_string()),
+        ("raft_round_reads", by_round.to_string()),
+        ("raft_lease_read_ratio", ratio(leased, leased + by_round)),
+    ];
+    lines.map(|(name, value)| (name.to_owned(), value)).into()
 }
 
 /// The archive's fields of INFO's `# Persistence`.

@@ -79,7 +79,8 @@ impl Timekeeper {
         self.correct_time(term, true).await
     }
 
-    fn running_time(&self, term: u64) -> Option<u64> {
+    /// As [`Self::leader_time`], but `None` where that would poll the voters.
+    pub(super) fn running_time(&self, term: u64) -> Option<u64> {
         let clock = self.clock.locked();
         let time = &clock.as_ref().filter(|clock| clock.term == term)?.time;
         let (now, wall_ms) = (Instant::now(), self.core.env.clock.wall_ms());

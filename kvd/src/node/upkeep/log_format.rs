@@ -1,6 +1,5 @@
 //! Moves the log to its newest format, once the feature level rules out a rollback.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use kvd_core::level::FLUSH_MARKS_LEVEL;
@@ -13,21 +12,28 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Changes the format if it may change now. Returns whether nothing is left to do.
 pub(in crate::node) async fn try_upgrade(core: &Core) -> bool {
-    // On a full disk, the new files could stop a node that can still serve.
-    if core.feature_level() < FLUSH_MARKS_LEVEL || core.disk.is_below() {
+    if core.feature_level() < FLUSH_MARKS_LEVEL {
         return false;
     }
     if core.log.can_mark_flushes() {
+        // On a full disk, the new files could stop a node that can still serve.
+        if core.disk.is_below() {
+            return false;
+        }
         // A failed log stops the node by itself.
         drop(core.log.mark_flushes().await);
     }
     true
 }
 
-/// Waits until the format may change, and changes it.
-pub(in crate::node) async fn upgrade(core: Arc<Core>) {
+/// Waits until the format may change, and changes it. Returns false if the node stops first.
+pub(in crate::node) async fn upgrade(core: &Core) -> bool {
     let mut progress = core.machine.progress();
-    while !try_upgrade(&core).await && progress.changed().await.is_ok() {
+    while !try_upgrade(core).await {
+        if progress.changed().await.is_err() {
+            return false;
+        }
         sleep(CHECK_INTERVAL).await;
     }
+    true
 }

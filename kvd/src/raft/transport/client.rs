@@ -8,6 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt as _, stream};
 use kvd_core::lock::Locked as _;
+use kvd_core::planted;
 use openraft::base::{BoxFuture, BoxStream};
 use openraft::errors::{
     NetworkError, RPCError, ReplicationClosed, StreamingError, Timeout, Unreachable,
@@ -274,6 +275,9 @@ impl RaftNetworkV2<TypeConfig> for PeerConn {
         if !self.standing.may_campaign() {
             return Err(Unreachable::from_string("this node does not campaign now").into());
         }
+        if planted!("own_vote") {
+            self.standing.promises().end_leases(self.standing.term());
+        }
         let body = self
             .control(Message::PreVote(rpc), RPCTypes::PreVote, option.hard_ttl())
             .await?;
@@ -285,6 +289,11 @@ impl RaftNetworkV2<TypeConfig> for PeerConn {
         req: TransferLeaderRequest<TypeConfig>,
         option: RPCOption,
     ) -> RpcResult<TransferLeaderResponse<TypeConfig>> {
+        // The message releases its receiver from its promise.
+        if !planted!("leased_transfer") {
+            let term = req.from_leader().leader_id.term;
+            self.standing.promises().end_leases(term);
+        }
         let body = self
             .control(
                 Message::Transfer(req),

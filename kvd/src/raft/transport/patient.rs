@@ -2,6 +2,8 @@
 //!
 //! openraft's election timeout is fixed at its start. While voters sync their votes, another member may
 //! time out and ask for pre-votes. A voter refuses them for a while, so that the running election ends.
+//!
+//! A transfer of leadership must not wait for promises either, so its messages release the node.
 
 use std::sync::Arc;
 
@@ -29,6 +31,10 @@ impl RaftPort for PatientPort {
     }
 
     fn vote(&self, request: VoteRequest<TypeConfig>) -> Handled<VoteResponse<TypeConfig>> {
+        // This request may arrive before the transfer's own message.
+        if let Some(leader) = &request.leadership_transfer_from {
+            self.standing.promises().end_leases(leader.leader_id.term);
+        }
         self.raft.vote(request)
     }
 
@@ -40,6 +46,8 @@ impl RaftPort for PatientPort {
     }
 
     fn transfer_leader(&self, request: Transfer) -> Handled<Transferred> {
+        let term = request.from_leader().leader_id.term;
+        self.standing.promises().end_leases(term);
         self.raft.transfer_leader(request)
     }
 

@@ -30,8 +30,9 @@ use super::plan::Heads;
 use super::timers::Timers;
 use super::waiter::AttemptBasis;
 use super::{BlockedClients, Served, Waiter};
+use crate::config::Consistency;
 use crate::env::{self, BoxFuture};
-use crate::node::{ReadLevel, Reading};
+use crate::node::Reading;
 use crate::raft::entry::Group;
 use crate::server::host::Condition;
 use crate::server::proposed::BatchError;
@@ -110,7 +111,7 @@ fn retire(blocked: &BlockedClients) -> bool {
 /// A view with the writes that this node's clients have had acknowledged.
 async fn read_local(blocked: &BlockedClients) -> Result<Reading, Reply> {
     let after = blocked.state.locked().applied_index;
-    let mut read = blocked.host.read(ReadLevel::Local, after);
+    let mut read = blocked.host.read(Consistency::Local, after);
     tokio::select! {
         biased;
         reading = &mut read => reading,
@@ -121,7 +122,7 @@ async fn read_local(blocked: &BlockedClients) -> Result<Reading, Reply> {
 
 /// A linearizable view. If the node cannot get one, or its shard is fenced, all waiters get the error.
 async fn read_or_release(blocked: &BlockedClients) -> Option<Reading> {
-    let read = blocked.host.read(ReadLevel::Linearizable, 0).await;
+    let read = blocked.host.read(Consistency::Linearizable, 0).await;
     let error = match (
         read,
         blocked.routing.shared().and_then(|it| it.fence.clone()),

@@ -10,7 +10,7 @@ use kvd_core::command::{Flags, Role};
 use super::batch::BatchStep;
 use super::socket::Socket;
 use crate::admission::Cancellation;
-use crate::node::ReadLevel;
+use crate::config::Consistency;
 use crate::server::clients::Clients;
 use crate::server::proposed::BatchError;
 use crate::server::request::Request;
@@ -155,7 +155,7 @@ async fn counts_as_write(shared: &Shared, request: &Request, after: u64) -> bool
 }
 
 async fn declares_no_writes(shared: &Shared, request: &Request, after: u64) -> Option<bool> {
-    let reading = shared.host.read(ReadLevel::Local, after).await.ok()?;
+    let reading = shared.host.read(Consistency::Local, after).await.ok()?;
     let (operation, source) = (request.spec.script_operation()?, request.args[1].to_vec());
     let look_up =
         move || scripting::declares_no_writes(operation, &source, &reading.view().ok()?).ok();

@@ -7,8 +7,9 @@ use kvd_core::keyspace::Phase;
 use kvd_core::resp::Reply;
 use tokio::time::{Instant, sleep, timeout};
 
+use crate::config::Consistency;
 use crate::env::Env;
-use crate::node::{JoinRequest, ReadLevel, Role, Status};
+use crate::node::{JoinRequest, Role, Status};
 use crate::routing::{Routing, Table};
 use crate::server::clients::unblocked_error;
 use crate::server::cluster;
@@ -77,7 +78,7 @@ pub(super) async fn topology(
     let is_local = matches!(what, Cluster::Info | Cluster::MyId);
     if !is_local && status.is_ok() && routing.any() {
         // A follower's map must have the moves that were acknowledged.
-        drop(host.read(ReadLevel::Linearizable, 0).await);
+        drop(host.read(Consistency::Linearizable, 0).await);
         // Just after a start or an addition, it would have to guess a primary.
         let deadline = Instant::now() + session.settings().election_timeout;
         let is_checking = || routing.shared().is_some_and(|table| table.is_checking());
@@ -114,7 +115,7 @@ pub(super) async fn topology(
 /// Waits until this node's config epoch counts all slots that other nodes may give its shard. A
 /// client that scans takes the slots from those nodes, and the epoch from this one.
 async fn await_arrivals(host: &dyn Host, routing: &Routing) {
-    drop(host.read(ReadLevel::Linearizable, 0).await);
+    drop(host.read(Consistency::Linearizable, 0).await);
     let is_arriving = |table: &Table| {
         table.fence.is_none() && matches!(table.state.moving(), Some((Phase::Ready, ..)))
     };

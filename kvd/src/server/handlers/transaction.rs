@@ -5,7 +5,7 @@ use kvd_core::keyspace::{self, Db, KEY_BYTES_MAX};
 use kvd_core::resp::Reply;
 
 use crate::env::{self, Env};
-use crate::node::{ReadLevel, Reading};
+use crate::node::Reading;
 use crate::server::host::{Host, internal};
 use crate::server::reads::{INLINE_READS_MAX, ReadAttempts, Views, failed};
 use crate::server::session::{Session, watched_bytes};
@@ -53,7 +53,7 @@ pub(super) async fn watch(
             limit.bytes, limit.setting
         ));
     }
-    let mut attempts = ReadAttempts::new(ReadLevel::Linearizable);
+    let mut attempts = ReadAttempts::new(session.fresh_read_level());
     loop {
         let reading = match views.checked(session, &mut attempts, &[], None).await {
             Ok((reading, _)) => reading,

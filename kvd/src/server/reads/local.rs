@@ -3,8 +3,8 @@
 use kvd_core::allowance;
 use kvd_core::keyspace::View;
 
+use crate::config::Consistency;
 use crate::env::{self, Env};
-use crate::node::ReadLevel;
 use crate::server::host::Host;
 
 /// The keys of all databases; `None` while the data cannot be read.
@@ -27,7 +27,7 @@ pub(crate) async fn read_locally<T: Send + 'static>(
     if host.hang().is_some() {
         return None;
     }
-    let reading = host.read(ReadLevel::Local, 0).await.ok()?;
+    let reading = host.read(Consistency::Local, 0).await.ok()?;
     if let Ok(result) = allowance::from_table(|| read(&reading.view().ok()?)) {
         return result;
     }

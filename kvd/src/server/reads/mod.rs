@@ -34,9 +34,9 @@ use super::request::Request;
 use super::session::{Session, Watched};
 use super::writes::{Division, Writer, encode, one_step};
 use crate::admission::{Ticket, WorkClass};
+use crate::config::Consistency;
 use crate::env::{self, Env};
 use crate::metrics::Metrics;
-use crate::node::ReadLevel;
 use crate::raft::entry::{GroupBuilder, Rule};
 
 /// How often a query looks whether its index has been filled.
@@ -180,9 +180,9 @@ impl Reader {
         // An importer resumes and verifies by these replies, so `--read-level` must not weaken them.
         let is_import = |request: &Request| request.spec.inherits(Flags::LINEARIZABLE);
         let level = if local {
-            ReadLevel::Local
+            Consistency::Local
         } else if !session.is_readonly() && requests.iter().any(is_import) {
-            ReadLevel::Linearizable
+            Consistency::Linearizable
         } else {
             session.read_level()
         };
@@ -229,7 +229,7 @@ impl Reader {
                 protocol: session.protocol(),
                 may_block: !cheap,
                 lists_misses: session.settings().notify_keyspace_events.has_misses(),
-                may_log: level == ReadLevel::Linearizable,
+                may_log: level != Consistency::Local,
                 tracks_scripts: session.tracker.has_tracked_scripts(),
                 has_cached,
                 user: session.login().restricted().filter(|_| has_query).cloned(),

@@ -10,8 +10,9 @@ use kvd_core::{allowance, keyspace, storage};
 
 use super::worker::WorkerGrant;
 use crate::admission::{Admission, Refused, Ticket};
+use crate::config::Consistency;
 use crate::env::{self, Workers};
-use crate::node::{ReadLevel, Reading};
+use crate::node::Reading;
 use crate::routing::Routing;
 use crate::server::host::{Condition, Host};
 use crate::server::proposed::BatchError;
@@ -24,7 +25,7 @@ const TICKS_MAX: usize = 4;
 /// The attempts of one read, each on a view of its own.
 #[derive(new)]
 pub(crate) struct ReadAttempts {
-    level: ReadLevel,
+    level: Consistency,
     #[new(default)]
     ticks: usize,
     /// Replicated time must advance before the next view.
@@ -38,8 +39,7 @@ impl ReadAttempts {
     /// Whether the read must drop its result and take another view. `met_due` says that it found a
     /// key that has expired by the clock, but not yet in replicated time.
     pub(crate) fn must_repeat(&mut self, met_due: bool) -> bool {
-        self.needs_tick =
-            met_due && self.level == ReadLevel::Linearizable && self.ticks < TICKS_MAX;
+        self.needs_tick = met_due && self.level != Consistency::Local && self.ticks < TICKS_MAX;
         self.needs_tick
     }
 
@@ -104,14 +104,13 @@ impl Views {
             Box::pin(self.host.ensure(Condition::TimeAdvanced)).await?;
         }
         // A repeated attempt needs a newer view, and must notice the loss of the quorum.
-        let may_share =
-            std::mem::take(&mut attempts.may_share_barrier) && level == ReadLevel::Linearizable;
-        let reading = match session.barrier_ms().filter(|_| may_share) {
+        let may_share = std::mem::take(&mut attempts.may_share_barrier);
+        let reading = match session.barrier_ms(level).filter(|_| may_share) {
             Some(now_ms) => Box::pin(self.after_barrier(now_ms, level, after)).await?,
             None => self.host.read(level, after).await?,
         };
-        if level == ReadLevel::Linearizable {
-            session.record_barrier(reading.now_ms());
+        if level != Consistency::Local {
+            session.record_barrier(level, reading.now_ms());
         }
         let (reading, permit) = if let Some(ticket) = ticket {
             let permit = WorkerGrant::take(&self.admission, ticket, requests);
@@ -161,10 +160,10 @@ impl Views {
     async fn after_barrier(
         &self,
         now_ms: u64,
-        level: ReadLevel,
+        level: Consistency,
         after: u64,
     ) -> Result<Reading, Reply> {
-        match self.host.read(ReadLevel::Local, after).await {
+        match self.host.read(Consistency::Local, after).await {
             Ok(reading) => Ok(reading.not_before(now_ms)),
             Err(_) => self.host.read(level, after).await,
         }
@@ -176,7 +175,7 @@ impl Views {
     async fn admit_read<P>(
         &self,
         reading: Reading,
-        (level, after): (ReadLevel, u64),
+        (level, after): (Consistency, u64),
         permit: impl Future<Output = P>,
     ) -> Result<(Reading, P), Reply> {
         let mut permit = pin!(permit);

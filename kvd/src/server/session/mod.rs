@@ -25,7 +25,7 @@ use super::download::OpenBackup;
 use super::settings::LiveSettings;
 use super::stats::Monitor;
 use crate::access::Login;
-use crate::config::Values;
+use crate::config::{Consistency, Values};
 
 /// A client's state without its socket. The open fields are parts that guard their own state.
 #[derive(new)]
@@ -58,9 +58,9 @@ pub(crate) struct Session {
     /// The log index of this connection's last write.
     #[new(default)]
     last_write: u64,
-    /// The time of the read barrier that the current batch has passed since its last write.
+    /// The level and time of the read barrier that the current batch has passed since its last write.
     #[new(default)]
-    barrier_ms: Option<u64>,
+    barrier: Option<(Consistency, u64)>,
     #[new(default)]
     transaction: Option<Transaction>,
     #[new(default)]
@@ -209,17 +209,19 @@ impl Session {
         self.forget_barrier();
     }
 
-    /// All requests of a batch arrive before it executes, so one barrier serves all its reads.
-    pub(crate) fn barrier_ms(&self) -> Option<u64> {
-        self.barrier_ms
+    /// All requests of a batch arrive before it executes, so one barrier serves all its reads of
+    /// that level.
+    pub(crate) fn barrier_ms(&self, level: Consistency) -> Option<u64> {
+        let (passed, now_ms) = self.barrier?;
+        (passed == level).then_some(now_ms)
     }
 
-    pub(crate) fn record_barrier(&mut self, now_ms: u64) {
-        self.barrier_ms = Some(now_ms);
+    pub(crate) fn record_barrier(&mut self, level: Consistency, now_ms: u64) {
+        self.barrier = Some((level, now_ms));
     }
 
     pub(crate) fn forget_barrier(&mut self) {
-        self.barrier_ms = None;
+        self.barrier = None;
     }
 
     pub(crate) fn select(&mut self, db: Db) {

@@ -7,7 +7,7 @@ use kvd_core::command::{Flags, Role, Spec};
 
 use super::{Session, Transaction};
 use crate::access::Caller;
-use crate::node::ReadLevel;
+use crate::config::Consistency;
 use crate::server::request::Request;
 
 impl Session {
@@ -88,7 +88,7 @@ impl Session {
     /// An administrative command counts as one unless it is known to be local.
     pub(crate) fn needs_quorum(&self, spec: &Spec) -> bool {
         if spec.is_read() {
-            return self.read_level() != ReadLevel::Local && !spec.has(Flags::LOCAL);
+            return self.read_level() != Consistency::Local && !spec.has(Flags::LOCAL);
         }
         spec.has(Flags::NEEDS_QUORUM)
             || (spec.is_write() || spec.has(Flags::ADMIN)) && !spec.inherits(Flags::NODE_LOCAL)
@@ -101,11 +101,19 @@ impl Session {
         })
     }
 
-    pub(crate) fn read_level(&self) -> ReadLevel {
+    pub(crate) fn read_level(&self) -> Consistency {
         if self.readonly {
-            ReadLevel::Local
+            Consistency::Local
         } else {
             self.settings.read_level
+        }
+    }
+
+    /// The level of a read that must not be stale, even if the session's other reads may be.
+    pub(crate) fn fresh_read_level(&self) -> Consistency {
+        match self.settings.read_level {
+            Consistency::Local => Consistency::Linearizable,
+            level => level,
         }
     }
 }

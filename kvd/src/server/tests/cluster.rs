@@ -191,7 +191,7 @@ async fn membership_and_shutdown_reach_the_node() {
 #[tokio::test]
 async fn local_reads_are_not_redirected() {
     let world = World::with(Values {
-        read_level: ReadLevel::Local,
+        read_level: Consistency::Local,
         follower_writes: RedirectMode::Redirect,
         ..Values::default()
     });

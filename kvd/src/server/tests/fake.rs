@@ -153,9 +153,9 @@ impl Host for Fake {
         true
     }
 
-    async fn read(&self, level: ReadLevel, _: u64) -> Result<Reading, Reply> {
+    async fn read(&self, level: Consistency, _: u64) -> Result<Reading, Reply> {
         let mut state = self.state();
-        state.barriers += usize::from(level == ReadLevel::Linearizable);
+        state.barriers += usize::from(level != Consistency::Local);
         if let Some(refusal) = &state.refusal {
             return Err(refusal.clone());
         }

@@ -24,9 +24,9 @@ use tokio::time::Instant;
 
 use self::fake::Fake;
 use super::*;
-use crate::config::DebugCommand;
+use crate::config::{Consistency, DebugCommand};
 use crate::env::{BoxFuture, Listener, Net, Random, Stream, SystemClock, Threads};
-use crate::node::{ReadLevel, RedirectMode};
+use crate::node::RedirectMode;
 use crate::raft::Member;
 
 struct NoNet;

@@ -94,6 +94,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     async fn save_vote(&mut self, vote: &Vote) -> io::Result<()> {
         let vote = *vote;
         self.inner.standing.note_term(vote.leader_id.term);
+        self.inner.standing.keep_promises(&vote).await;
         crash_point!("log_vote_before");
         let is_stored = |stored: Vote| stored.leader_id == vote.leader_id;
         if self.state().vote.is_some_and(is_stored) {
@@ -105,6 +106,9 @@ impl RaftLogStorage<TypeConfig> for LogStore {
             self.change(|journal| journal.save_vote(vote)).await?;
         }
         crash_point!("log_vote_after");
+        if vote.committed {
+            self.inner.standing.promises().open(vote.leader_id.term);
+        }
         Ok(())
     }
 

@@ -17,8 +17,8 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::redirect::refusals;
 use crate::admission::{Cancellation, WorkClass};
+use crate::config::Consistency;
 use crate::env;
-use crate::node::ReadLevel;
 use crate::server::blocked::{RETRY_AFTER, Served, Ticket, Waiter};
 use crate::server::clients::unblocked_error;
 use crate::server::connection::batch::BatchStep;
@@ -382,7 +382,7 @@ async fn first_step(
     let mut attempts = ReadAttempts::new(if request.spec.is_read() {
         session.read_level()
     } else {
-        ReadLevel::Linearizable
+        Consistency::Linearizable
     });
     let requests = std::slice::from_ref(request);
     let db = request.db;

@@ -3,7 +3,8 @@
 use kvd_core::keyspace;
 use kvd_core::resp::Reply;
 
-use crate::node::{ReadLevel, RedirectMode};
+use crate::config::Consistency;
+use crate::node::RedirectMode;
 use crate::server::cluster;
 use crate::server::connection::batch::BatchStep;
 use crate::server::connection::slots::{Hold, Placer};
@@ -23,7 +24,7 @@ struct Redirect {
 #[inline]
 pub(super) fn may_refuse(shared: &Shared, session: &Session, steps: &[BatchStep]) -> bool {
     let needs_leader =
-        session.read_level() != ReadLevel::Local || steps.iter().any(BatchStep::writes);
+        session.read_level() != Consistency::Local || steps.iter().any(BatchStep::writes);
     shared.routing.any() || needs_leader && redirect_target(session, &*shared.host).is_some()
 }
 
@@ -78,7 +79,7 @@ fn redirected(session: &Session, request: &Request, leader: &Redirect) -> Option
     let Redirect { addr, whole } = leader;
     let slices = request.args.slices();
     let slot = request.spec.route_of(&slices).map(keyspace::slot);
-    let is_local = session.read_level() == ReadLevel::Local;
+    let is_local = session.read_level() == Consistency::Local;
     if !request.spec.is_write() && (is_local || slot.is_none()) {
         return None;
     }

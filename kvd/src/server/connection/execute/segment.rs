@@ -4,7 +4,7 @@ use kvd_core::command::Flags;
 use kvd_core::level::STEPS_LEVEL;
 use kvd_core::pubsub::Message;
 
-use crate::node::ReadLevel;
+use crate::config::Consistency;
 use crate::push::Topics;
 use crate::server::blocked::{BlockedClients, WokenKeys};
 use crate::server::connection::batch::{BatchStep, commands};
@@ -62,7 +62,7 @@ impl<'a> ProposalRules<'a> {
             |request: &Request| (has_author || request.is_tracked) && request.runs_script();
         ProposalRules {
             marks_steps: host.feature_level() >= STEPS_LEVEL && !commands(steps).any(adds_reply),
-            has_local_reads: session.read_level() == ReadLevel::Local,
+            has_local_reads: session.read_level() == Consistency::Local,
             bytes_max: host.limits().group_bytes_max,
             topics: &host.audience().topics,
             blocked,
