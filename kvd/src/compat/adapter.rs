@@ -207,7 +207,7 @@ mod tests {
     use kvd_core::command::session::shard;
 
     use super::*;
-    use crate::node::{Early, JoinRequest, Written};
+    use crate::node::{Early, JoinRequest, ReadLevel, Written};
     use crate::raft::Member;
 
     /// A service with only the methods that the first release required.
@@ -223,7 +223,7 @@ mod tests {
     impl Service for FirstRelease {
         never_called! {
             async fn propose(Group, Option<Early>) -> Result<Written, Reply>;
-            async fn read(u64) -> Result<Reading, Reply>;
+            async fn read(ReadLevel, u64) -> Result<Reading, Reply>;
             fn engine_failed(&storage::Error);
             async fn tick() -> Result<(), Reply>;
             fn audience() -> &Audience;
