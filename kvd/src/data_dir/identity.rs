@@ -68,6 +68,9 @@ pub struct Identity {
     /// A migration is in progress; only that command may use the directory.
     #[serde(default)]
     pub migrating: bool,
+    /// A leader has asked this node for promises, so each start must assume that one is running.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) makes_promises: bool,
 }
 
 /// A node's advertised addresses.
@@ -138,6 +141,7 @@ pub(super) fn new_identity(birth: &Birth, random: &Random) -> Identity {
         wiping: false,
         rebuilding: false,
         migrating: false,
+        makes_promises: false,
     }
 }
 

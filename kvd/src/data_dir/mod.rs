@@ -308,6 +308,7 @@ impl DataDir {
             identity.peers.clear();
             (identity.addresses, identity.told) = (Some(addresses), None);
             identity.rebuilding = false;
+            identity.makes_promises = false;
         })
     }
 
@@ -416,6 +417,7 @@ impl DataDir {
             identity.cluster = cluster;
             identity.name = name.to_owned();
             identity.member = false;
+            identity.makes_promises = false;
             identity.peers.clear();
             identity.wiping = true;
         })?;

@@ -5,8 +5,9 @@
 //!
 //! 1. The leader of term T notes the time, and then asks a voter for a promise.
 //! 2. The voter promises only if its last vote is of T. For [`PROMISE_TIME`] by its own clock, it
-//!    then casts no vote in a later term, not even for itself (`raft::promises`). A restarted voter
-//!    assumes that it has just promised. No setting or role changes either rule.
+//!    then casts no vote in a later term, not even for itself (`raft::promises`). Before its first
+//!    promise it sets a flag in its `NODE` file. A voter that starts with that flag assumes that it
+//!    has just promised. No setting or role changes either rule.
 //! 3. The leader relies on that answer for [`LEASE_TIME`] from the noted time, by a clock that counts
 //!    suspension. The promise began later. So it also ends later, unless the voter's clock runs more
 //!    than a quarter faster than the leader's. The clocks need not show the same time.
@@ -33,12 +34,13 @@ use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 use kvd_core::lock::Locked as _;
 use kvd_core::planted;
-use tokio::sync::watch;
-use tokio::time::{Instant, MissedTickBehavior, interval};
+use tokio::sync::{Notify, watch};
+use tokio::time::{Instant, MissedTickBehavior, interval, sleep};
 
 use super::core::{Core, Leadership};
 use super::messages::{Request, Response};
-use crate::env::Watched as _;
+use super::shared_dir::SharedDir;
+use crate::env::{self, Watched as _};
 use crate::raft::NodeId;
 use crate::raft::promises::PROMISE_TIME;
 
@@ -51,15 +53,23 @@ const _: () = assert!(LEASE_TIME.as_millis() * 5 <= PROMISE_TIME.as_millis() * 4
 /// Requests overlap, so the lease has no gap while a round trip takes less than the rest of its time.
 const RENEWAL_INTERVAL: Duration = Duration::from_millis(50);
 
+/// The delay before a voter tries again to write its `NODE` file, as on a full disk.
+const RETRY_AFTER: Duration = Duration::from_secs(10);
+
 /// Collects promises on a leader, and makes them on a follower.
 #[derive(new)]
 pub(super) struct Lease {
     core: Arc<Core>,
+    dir: SharedDir,
     /// Whether this node's read level is `lease`.
     is_wanted: watch::Receiver<bool>,
-    /// No earlier release, which would forget a promise, can open this node's directory.
+    /// No start of this node can forget a promise: the flag is stored, and no earlier release can open
+    /// the directory.
     #[new(default)]
     may_promise: AtomicBool,
+    /// A leader has asked for a promise before that.
+    #[new(default)]
+    asked: Notify,
     /// By voter.
     #[new(default)]
     grants: Mutex<BTreeMap<NodeId, Grant>>,
@@ -100,6 +110,10 @@ impl Lease {
 
     /// Answers the leader of `term`, which asks for a promise.
     pub(super) fn promise(&self, term: u64) -> Response {
+        if !self.may_promise.load(Ordering::Acquire) {
+            self.asked.notify_one();
+            return Response::Refused;
+        }
         // A leader whose Raft has fallen silent must not put off the election of its successor.
         let patience = self.core.settings.election_timeout;
         let heard_at = self.core.slot.heard(term);
@@ -112,17 +126,34 @@ impl Lease {
             PROMISE_TIME
         };
         let promises = self.core.log.standing().promises();
-        if is_alive && self.may_promise.load(Ordering::Acquire) && promises.make(term, time) {
+        if is_alive && promises.make(term, time) {
             Response::Promised
         } else {
             Response::Refused
         }
     }
 
-    /// Keeps a lease while this node leads and wants one. Call it once the cluster's feature level
-    /// rules out members and rollbacks that know no promises.
+    /// Call it once the cluster's feature level rules out members and rollbacks that know no promises.
     pub(super) async fn run(self: Arc<Self>) {
+        tokio::join!(self.allow_promises(), self.keep());
+    }
+
+    /// Stores the flag when a leader first asks, so that a cluster without leases delays no vote.
+    async fn allow_promises(&self) {
+        while !self.dir.identity().makes_promises {
+            self.asked.notified().await;
+            let dir = self.dir.clone();
+            let store = move || dir.lock().update(|identity| identity.makes_promises = true);
+            if let Some(Err(error)) = env::blocking(&*self.core.env.workers, store).await {
+                tracing::warn!(%error, "this node cannot make promises for the leader's lease");
+                sleep(RETRY_AFTER).await;
+            }
+        }
         self.may_promise.store(true, Ordering::Release);
+    }
+
+    /// Keeps a lease while this node leads and wants one.
+    async fn keep(&self) {
         let mut leadership = self.core.leadership_changes();
         let mut is_wanted = self.is_wanted.clone();
         loop {

@@ -153,7 +153,8 @@ impl Services {
         let core = Arc::new(core);
         let time = Arc::new(Timekeeper::new(core.clone(), last_index_at_start));
         let inherited = core.log.stats().last_index;
-        let lease = Arc::new(Lease::new(core.clone(), resources.wants_lease.subscribe()));
+        let wants_lease = resources.wants_lease.subscribe();
+        let lease = Arc::new(Lease::new(core.clone(), dir.clone(), wants_lease));
         let barrier = Arc::new(Barrier::new(
             core.clone(),
             time.clone(),

@@ -49,15 +49,6 @@ impl Promises {
         true
     }
 
-    /// Assumes that the previous run made a promise just before it ended. `term` is that of the
-    /// stored vote, which is for another member.
-    pub(crate) fn inherit(&self, term: u64) {
-        self.open(term);
-        if !planted!("forgotten_promise") {
-            self.make(term, PROMISE_TIME);
-        }
-    }
-
     /// Allows promises for `term`. The vote for its leader must be on disk, so that a restart
     /// inherits them.
     pub(crate) fn open(&self, term: u64) {
@@ -78,9 +69,15 @@ impl Promises {
     pub(crate) fn end_leases(&self, term: u64) {
         let mut state = self.0.locked();
         state.ended_below = state.ended_below.max(term.saturating_add(1));
+        drop(state);
         if planted!("late_transfer") {
-            state.last = None;
+            self.forget();
         }
+    }
+
+    /// Breaks the running promise. Only injected bugs call this.
+    pub(crate) fn forget(&self) {
+        self.0.locked().last = None;
     }
 
     pub(crate) fn have_leases_ended(&self, term: u64) -> bool {
@@ -121,13 +118,6 @@ mod tests {
         assert!(!promises.make(5, PROMISE_TIME));
         assert_eq!(promises.close(5), None, "it has promised nothing");
         assert!(!promises.make(4, PROMISE_TIME), "its vote is under way");
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn a_restart_inherits_a_whole_promise() {
-        let promises = Promises::default();
-        promises.inherit(4);
-        assert_eq!(promises.close(5), Some(Instant::now() + PROMISE_TIME));
     }
 
     #[tokio::test(start_paused = true)]

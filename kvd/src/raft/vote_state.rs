@@ -47,6 +47,12 @@ struct Restraint {
     handovers: usize,
 }
 
+impl Restraint {
+    fn extend_to(&mut self, until: Instant) {
+        self.until = self.until.max(Some(until));
+    }
+}
+
 /// Raft waits for the disk until this is dropped.
 pub(crate) struct DiskWait<'a>(&'a Standing, Instant);
 
@@ -55,7 +61,7 @@ impl Drop for DiskWait<'_> {
         let (mut restraint, now) = (self.0.restraint.locked(), Instant::now());
         let until = now + (2 * (now - self.1)).min(RESTRAINT_MAX);
         restraint.disk_waits -= 1;
-        restraint.until = restraint.until.max(Some(until));
+        restraint.extend_to(until);
     }
 }
 
@@ -107,7 +113,7 @@ impl Standing {
             && !(planted!("sidelined_promise") && self.restraint.locked().is_sidelined)
         {
             // Others must not cut the election short meanwhile, as with a slow disk.
-            let _waiting = self.wait_for_disk();
+            self.restraint.locked().extend_to(until);
             sleep_until(until).await;
         }
     }
@@ -154,8 +160,9 @@ impl Standing {
         DiskWait(self, Instant::now())
     }
 
-    /// Whether Raft waits for the disk, or did so a moment ago. A timeout then says nothing about
-    /// the leader or the running election, so the node neither asks for pre-votes nor grants them.
+    /// Whether Raft waits for the disk or for a promise to end, or has just waited for the disk. A
+    /// timeout then says nothing about the leader or the running election, so the node neither asks
+    /// for pre-votes nor grants them.
     pub(crate) fn is_held_by_disk(&self) -> bool {
         let restraint = self.restraint.locked();
         restraint.disk_waits > 0 || restraint.until.is_some_and(|until| Instant::now() < until)
@@ -199,6 +206,7 @@ impl Standing {
 mod tests {
     use super::*;
     use crate::raft::log_id;
+    use crate::raft::promises::PROMISE_TIME;
 
     #[test]
     fn a_term_is_current_until_a_vote_in_a_higher_term() {
@@ -208,6 +216,22 @@ mod tests {
         standing.note_term(5);
         standing.note_term(4);
         assert!(!standing.stands_by(4) && standing.stands_by(5));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_promise_keeps_the_node_out_of_elections_no_longer_than_it_runs() {
+        let standing = Standing::new(4);
+        standing.promises().open(4);
+        assert!(standing.promises().make(4, PROMISE_TIME));
+        let began = Instant::now();
+        let vote = Vote::new(5, 1);
+        let meanwhile = async {
+            tokio::time::sleep(PROMISE_TIME / 2).await;
+            assert!(!standing.may_campaign());
+        };
+        tokio::join!(standing.keep_promises(&vote), meanwhile);
+        assert_eq!(began.elapsed(), PROMISE_TIME);
+        assert!(standing.may_campaign());
     }
 
     #[test]

@@ -9,7 +9,7 @@ use kvd_core::keyspace::collection::ENGINE_VALUE_BYTES;
 use kvd_core::level::{DATA_TYPES_LEVEL, FEATURE_LEVEL};
 use kvd_core::resp::Reply;
 use kvd_core::storage::Store;
-use kvd_core::{crash_point, storage};
+use kvd_core::{crash_point, planted, storage};
 use tokio::sync::watch;
 
 use crate::config::Values;
@@ -28,6 +28,7 @@ use crate::raft::apply::checkpoints::recovery::restore_first_membership;
 use crate::raft::apply::checkpoints::replay::{ReplayError, replay};
 use crate::raft::apply::entries::executor::Executor;
 use crate::raft::apply::state_machine::{self, Observer, StateMachine};
+use crate::raft::promises::PROMISE_TIME;
 use crate::raft::snapshot::SnapshotDir;
 use crate::raft::{NodeId, Raft, log, transport};
 
@@ -131,7 +132,13 @@ impl Opener {
         if let Some(vote) = log.state().vote
             && vote.leader_id.voted_for != identity.node
         {
-            log.standing().promises().inherit(vote.leader_id.term);
+            let promises = log.standing().promises();
+            // Raft does not save this vote again.
+            promises.open(vote.leader_id.term);
+            if identity.makes_promises && !planted!("forgotten_promise") {
+                // The previous run may have made one just before it ended.
+                promises.make(vote.leader_id.term, PROMISE_TIME);
+            }
         }
         if let Some(applied) = applied
             && newest_spool == Some(applied.index)

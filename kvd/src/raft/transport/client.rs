@@ -276,7 +276,7 @@ impl RaftNetworkV2<TypeConfig> for PeerConn {
             return Err(Unreachable::from_string("this node does not campaign now").into());
         }
         if planted!("own_vote") {
-            self.standing.promises().end_leases(self.standing.term());
+            self.standing.promises().forget();
         }
         let body = self
             .control(Message::PreVote(rpc), RPCTypes::PreVote, option.hard_ttl())
