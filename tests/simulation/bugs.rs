@@ -25,8 +25,12 @@ pub(crate) enum Plant {
     LostMark,
     /// Reads see what their node has applied, without asking the leader.
     LocalReads,
+    /// The clock of a lease stands still while its machine is suspended.
+    StoppedClock,
     /// A bug that is injected inside kvd itself.
     Within(&'static str),
+    /// The same, in the leases or their promises.
+    InLease(&'static str),
 }
 
 /// How many seeds it takes to detect a bug.
@@ -39,7 +43,7 @@ pub(crate) enum Rarity {
 }
 
 /// Every bug, by name.
-pub(crate) const ALL: [(&str, Plant, Rarity); 18] = [
+pub(crate) const ALL: [(&str, Plant, Rarity); 31] = [
     ("early-sync", Plant::EarlySync, Rarity::Common),
     ("early-vote", Plant::EarlyVote, Rarity::Common),
     ("forgotten-vote", Plant::ForgottenVote, Rarity::Common),
@@ -86,6 +90,55 @@ pub(crate) const ALL: [(&str, Plant, Rarity); 18] = [
         Rarity::Common,
     ),
     ("ended-hang", Plant::Within("ended_hang"), Rarity::Rare),
+    ("stopped-clock", Plant::StoppedClock, Rarity::Common),
+    (
+        "forgotten-promise",
+        Plant::InLease("forgotten_promise"),
+        Rarity::Common,
+    ),
+    (
+        "sidelined-promise",
+        Plant::InLease("sidelined_promise"),
+        Rarity::Common,
+    ),
+    ("own-vote", Plant::InLease("own_vote"), Rarity::Common),
+    (
+        "timed-promise",
+        Plant::InLease("timed_promise"),
+        Rarity::Common,
+    ),
+    (
+        "unwanted-promise",
+        Plant::InLease("unwanted_promise"),
+        Rarity::Common,
+    ),
+    (
+        "unbound-answer",
+        Plant::InLease("unbound_answer"),
+        Rarity::Common,
+    ),
+    (
+        "leased-transfer",
+        Plant::InLease("leased_transfer"),
+        Rarity::Common,
+    ),
+    (
+        "late-transfer",
+        Plant::InLease("late_transfer"),
+        Rarity::Common,
+    ),
+    (
+        "lease-from-reply",
+        Plant::InLease("lease_from_reply"),
+        Rarity::Common,
+    ),
+    (
+        "lease-from-request",
+        Plant::InLease("lease_from_request"),
+        Rarity::Common,
+    ),
+    ("no-margin", Plant::InLease("no_margin"), Rarity::Common),
+    ("any-promise", Plant::InLease("any_promise"), Rarity::Common),
 ];
 
 impl Plant {
@@ -97,6 +150,7 @@ impl Plant {
             Plant::Within("kept_pop" | "passed_write") => Scenario::Impatient,
             Plant::Within("kept_backlog") => Scenario::Overload,
             Plant::Within("ended_hang") => Scenario::Liveness,
+            Plant::InLease(_) | Plant::StoppedClock => Scenario::Leases,
             _ => Scenario::RandomFaults,
         }
     }
@@ -117,7 +171,7 @@ pub(crate) fn sow() {
         let found = ALL.iter().find(|(known, ..)| *known == name);
         found.unwrap_or_else(|| panic!("no bug is called {name}")).1
     });
-    if let Some(Plant::Within(name)) = told {
+    if let Some(Plant::Within(name) | Plant::InLease(name)) = told {
         kvd::failpoints::plant(name);
     }
     TOLD.set(told).expect("a bug is injected once");

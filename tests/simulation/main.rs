@@ -16,6 +16,7 @@
 //! cargo test ... -- --seed 42 --impatient                   one seed of clients that leave in stalls
 //! cargo test ... -- --seed 42 --overload                    one seed of more writes than fit
 //! cargo test ... -- --seed 42 --timeouts                    one seed of distant and slow members
+//! cargo test ... -- --seed 42 --leases                      one seed of leaders that lose a lease
 //! ```
 //!
 //! With `--long` or `KVD_SEEDS` it also checks that it detects the injected [`bugs`].
@@ -31,11 +32,13 @@
 
 mod bugs;
 mod clients;
+mod clock;
 mod collections;
 mod degraded;
 mod disk;
 mod engine;
 mod impatient;
+mod leases;
 mod liveness;
 mod net;
 mod overload;
@@ -78,6 +81,9 @@ const IMPATIENT_EVERY: u64 = 6;
 
 /// One seed in this many also overloads the cluster, and checks what its timeouts allow.
 const RULES_OF_TIME_EVERY: u64 = 6;
+
+/// One seed in this many also deposes leaders that hold a lease.
+const LEASES_EVERY: u64 = 3;
 
 /// Seeds of which one must show an injected bug.
 const PLANTED_SEEDS: u64 = 200;
@@ -275,7 +281,7 @@ fn all(part: Part) -> ExitCode {
 }
 
 /// The scenarios of a seed, and how often each runs: a second run checks determinism.
-fn scenarios(seed: u64, first: u64) -> [(Scenario, usize); 10] {
+fn scenarios(seed: u64, first: u64) -> [(Scenario, usize); 11] {
     let every = |seeds: u64| usize::from((seed - first).is_multiple_of(seeds));
     // Only even seeds run all workloads, and have five voters in the liveness scenario.
     let is_first_even = seed == first.next_multiple_of(2);
@@ -296,6 +302,7 @@ fn scenarios(seed: u64, first: u64) -> [(Scenario, usize); 10] {
         ),
         (Scenario::Overload, every(RULES_OF_TIME_EVERY)),
         (Scenario::Timeouts, every(RULES_OF_TIME_EVERY)),
+        (Scenario::Leases, every(LEASES_EVERY)),
         (Scenario::Pipelines, every(PIPELINES_EVERY)),
         (Scenario::Scripts, every(SCRIPTS_EVERY)),
         (Scenario::RandomFaults, 1 + usize::from(is_first_even)),

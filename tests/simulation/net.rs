@@ -109,6 +109,13 @@ impl Wires {
         });
     }
 
+    /// Unblocks one direction.
+    pub(crate) fn heal_link(&self, from: Place, to: Place) {
+        self.cut.send_modify(|cut| {
+            cut.remove(&(from, to));
+        });
+    }
+
     /// Heals all links.
     pub(crate) fn heal(&self) {
         self.faults.lock().unwrap().clear();

@@ -17,8 +17,8 @@ use crate::clients::{self, Client};
 use crate::collections::Collections;
 use crate::net::{MONITOR, Wires};
 use crate::pipelines::PipelineLoad;
-use crate::world::{MEMBERS, World, client_addr, name, raft_addr, say};
-use crate::{degraded, impatient, liveness, overload, scripts, shards, timeouts};
+use crate::world::{HAS_LEASES, MEMBERS, World, client_addr, has_leases, name, raft_addr, say};
+use crate::{degraded, impatient, leases, liveness, overload, scripts, shards, timeouts};
 
 const CLIENTS: usize = 4;
 
@@ -155,6 +155,11 @@ async fn live(seed: u64, scenario: Scenario) -> Result<String, String> {
         wires.lengthen(MEMBERS, Duration::from_millis(10 + random.next() % 15));
     }
     let mut world = World::new(&random, wires.clone(), temp);
+    if has_leases() && scenario == Scenario::RandomFaults {
+        // With longer timeouts, no election would begin before the promises have run out.
+        let short = |n| (n, Duration::from_millis(45 + random.next() % 25));
+        world.election_timeouts = (0..MEMBERS).map(short).collect();
+    }
     world.start_all().await?;
     world.look()?;
     let calm = Random::from_seed(random.next());
@@ -278,6 +283,9 @@ async fn live(seed: u64, scenario: Scenario) -> Result<String, String> {
     );
     let member = usize::from(world.outside == Some(0));
     let mut counts = Vec::new();
+    if has_leases() {
+        counts.push(("faults-under-lease", world.faults_under_lease));
+    }
     if let Some(collections) = &collections {
         counts.extend(collections.check(&wires.at(ADMIN), member).await?);
     }
@@ -329,11 +337,14 @@ pub(crate) enum Scenario {
     Overload,
     /// See [`timeouts`].
     Timeouts,
+    /// See [`leases`].
+    Leases,
 }
 
 impl Scenario {
     /// Each with its command-line option, except the default.
-    pub(crate) const OPTIONS: [(Scenario, &str); 10] = [
+    pub(crate) const OPTIONS: [(Scenario, &str); 11] = [
+        (Scenario::Leases, "--leases"),
         (Scenario::Overload, "--overload"),
         (Scenario::Timeouts, "--timeouts"),
         (Scenario::Impatient, "--impatient"),
@@ -362,6 +373,9 @@ pub(crate) fn run(seed: u64, scenario: Scenario) -> Result<String, String> {
             .with_ansi(false)
             .with_filter(targets)
     });
+    // Three seeds in five. Other choices depend on a seed's parity, so this one must not.
+    let is_leased = (seed % 5).is_multiple_of(2) || scenario == Scenario::Leases;
+    HAS_LEASES.store(is_leased, Ordering::Relaxed);
     let discards = scripts::Discards::default();
     let proposer = Targets::new().with_target("kvd::node::write", tracing::Level::DEBUG);
     tracing_subscriber::registry()
@@ -379,6 +393,7 @@ pub(crate) fn run(seed: u64, scenario: Scenario) -> Result<String, String> {
         Scenario::Impatient => runtime.block_on(impatient::run(seed)),
         Scenario::Overload => runtime.block_on(overload::run(seed)),
         Scenario::Timeouts => runtime.block_on(timeouts::run(seed)),
+        Scenario::Leases => runtime.block_on(leases::run(seed)),
         Scenario::Liveness => runtime.block_on(liveness::run(seed)),
         Scenario::Scripts => runtime.block_on(scripts::run(seed, discards)),
         Scenario::Shards => runtime.block_on(shards::run(seed, shards::Plan::Faults)),

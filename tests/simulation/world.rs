@@ -3,15 +3,15 @@
 use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::path::PathBuf;
-use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
-use kvd::config::Values;
+use kvd::config::{Consistency, Values};
 use kvd::data_dir::{Birth, DataDir};
-use kvd::env::{Clock, Env, NodeScope, Random};
+use kvd::env::{Env, NodeScope, Random};
 use kvd::metrics::status::ClusterStatus;
-use kvd::node::{Components, ConfigLimits, Node, OpenEngine, ReadLevel, Role};
+use kvd::node::{Components, ConfigLimits, Node, OpenEngine, Role};
 use kvd::offline;
 use kvd::raft::log::LogStore;
 use kvd::raft::transport::NoAuth;
@@ -24,6 +24,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use crate::bugs::{Plant, planted};
 use crate::clients::Client;
+use crate::clock::MemberClock;
 use crate::disk::{LogDisk, SimJournal, Tasks, TracedAppend, wipe};
 use crate::engine;
 use crate::net::{MONITOR, Wires};
@@ -37,19 +38,6 @@ const CUT_TIME: Duration = Duration::from_secs(5);
 /// How long a member may take to report the status.
 const STATUS_TIME: Duration = Duration::from_secs(5);
 
-/// A wall clock that can be set.
-struct WallClock {
-    began: Instant,
-    offset_us: AtomicI64,
-}
-
-impl Clock for WallClock {
-    fn wall_us(&self) -> u64 {
-        let since = self.began.elapsed().as_micros() as i64;
-        (1_700_000_000_000_000 + since + self.offset_us.load(Ordering::Relaxed)) as u64
-    }
-}
-
 struct Running {
     node: Node,
     server: RespServer,
@@ -60,7 +48,7 @@ struct Member {
     dir: PathBuf,
     log: Arc<Mutex<LogDisk>>,
     engine: Arc<MemoryEngine>,
-    clock: Arc<WallClock>,
+    clock: Arc<MemberClock>,
     /// How long each job of its engine is delayed.
     slow_store_ms: Arc<AtomicU64>,
     slow_apply_ms: Arc<AtomicU64>,
@@ -92,6 +80,10 @@ pub(crate) struct World {
     /// The node that is currently not a member.
     pub(crate) outside: Option<usize>,
     pub(crate) faults: u64,
+    /// The read level of the members that start from now on.
+    pub(crate) read_level: Consistency,
+    /// The random faults that struck while a member held a lease.
+    pub(crate) faults_under_lease: usize,
     /// The power losses after which an engine held deltas.
     pub(crate) crashes_with_deltas: u64,
     /// See [`Tasks::job_time`].
@@ -133,6 +125,13 @@ pub(crate) fn since_start() -> Duration {
     BEGAN.get_or_init(Instant::now).elapsed()
 }
 
+/// Whether the members of this run start with `--read-level lease`, and their clocks drift.
+pub(crate) static HAS_LEASES: AtomicBool = AtomicBool::new(false);
+
+pub(crate) fn has_leases() -> bool {
+    HAS_LEASES.load(Ordering::Relaxed)
+}
+
 /// Logs an event when a single seed is traced.
 macro_rules! say {
     ($($text:tt)*) => {
@@ -163,10 +162,7 @@ impl World {
             dir: temp.path().join(name(n)),
             log: Arc::default(),
             engine: Arc::new(engine::of_member(n)),
-            clock: Arc::new(WallClock {
-                began: Instant::now(),
-                offset_us: AtomicI64::new(0),
-            }),
+            clock: Arc::new(MemberClock::new()),
             slow_store_ms: Arc::default(),
             slow_apply_ms: Arc::default(),
             running: None,
@@ -186,6 +182,12 @@ impl World {
             applied: BTreeMap::new(),
             outside: None,
             faults: 0,
+            read_level: if has_leases() {
+                Consistency::Lease
+            } else {
+                Consistency::Linearizable
+            },
+            faults_under_lease: 0,
             crashes_with_deltas: 0,
             job_time: Duration::ZERO,
             max_log_bytes: 6000,
@@ -203,6 +205,7 @@ impl World {
             && !self.clusters.contains_key(&(n / self.cluster_size));
         let random = Random::from_seed(self.random.next());
         let scope = NodeScope::new(random.clone(), true);
+        self.drift(n);
         let member = &mut self.members[n];
         let engine_costs = Arc::new(Costs::new(|| Duration::ZERO));
         let env = Env {
@@ -241,9 +244,9 @@ impl World {
             min_free_bytes: Some(0),
             protected_mode: false,
             read_level: if planted(Plant::LocalReads) {
-                ReadLevel::Local
+                Consistency::Local
             } else {
-                ReadLevel::Linearizable
+                self.read_level
             },
             ..Values::default()
         };
@@ -452,8 +455,13 @@ impl World {
         let (scope, back) = (running.scope.clone(), self.back.clone());
         say!("{} is paused for {time:?}", name(n));
         scope.pause();
+        let clock = self.members[n].clock.clone();
+        let stopped_rate = planted(Plant::StoppedClock).then(|| clock.set_rate(0.0));
         tokio::spawn(async move {
             sleep(time).await;
+            if let Some(rate) = stopped_rate {
+                clock.set_rate(rate);
+            }
             say!("{} resumes", name(n));
             scope.resume();
             back.send_replace(n);
@@ -463,8 +471,22 @@ impl World {
     /// Sets a member's wall clock this far from the true time.
     pub(crate) fn set_clock(&self, n: usize, offset_us: i64) {
         say!("the clock of {} is off by {offset_us} us", name(n));
-        let clock = &self.members[n].clock;
-        clock.offset_us.store(offset_us, Ordering::Relaxed);
+        self.members[n].clock.set_offset(offset_us);
+        self.drift(n);
+    }
+
+    /// Changes the rate of the clock that times a member's leases.
+    pub(crate) fn drift(&self, n: usize) {
+        if has_leases() {
+            self.members[n].clock.drift(&self.random);
+        }
+    }
+
+    /// Whether member `n` runs, and has a 1 in this field of `INFO raft`.
+    pub(crate) fn is_set(&self, n: usize, field: &str) -> bool {
+        let info = self.node(n).map(Node::raft_info).unwrap_or_default();
+        info.iter()
+            .any(|(name, value)| name == field && value == "1")
     }
 
     /// How often a member's log has been truncated.
@@ -504,6 +526,8 @@ impl World {
     /// Injects a random fault.
     pub(crate) async fn fault(&mut self) -> Result<(), String> {
         self.faults += 1;
+        let is_leased = (0..MEMBERS).any(|n| self.is_set(n, "raft_has_lease"));
+        self.faults_under_lease += usize::from(is_leased);
         let n = self.below(MEMBERS);
         match self.below(18) {
             0..=2 => self.crash(n).await,
