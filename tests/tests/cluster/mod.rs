@@ -10,6 +10,7 @@ pub(crate) mod failover;
 pub(crate) mod feature_level;
 pub(crate) mod hazards;
 pub(crate) mod identity;
+pub(crate) mod leases;
 pub(crate) mod leave;
 pub(crate) mod raft_suite;
 pub(crate) mod replicas;

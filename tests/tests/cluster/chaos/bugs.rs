@@ -3,11 +3,12 @@
 use std::sync::Mutex;
 use std::time::Duration;
 
-use kvd_tests::{Node, pause, shared, until};
+use kvd_tests::{Node, leader, pause, shared, until};
 
 use super::clients::{Plant, Shared};
 use super::cluster::Cluster;
 use super::report::Report;
+use super::staying::{Deposition, StayingReaders};
 use super::{read_all, work};
 use crate::durability::power::Disk;
 
@@ -38,6 +39,28 @@ fn the_checker_detects_stale_local_reads() {
     });
     let error = shared.record.lock().unwrap().check().unwrap_err();
     assert!(error.contains("no order explains"), "{error}");
+}
+
+/// A leader that reads locally is like one whose lease never ends.
+#[test]
+fn a_staying_reader_detects_stale_reads_on_a_deposed_leader() {
+    let _shared = shared();
+    let temp = tempfile::tempdir().unwrap();
+    let report = Mutex::new(Report::new());
+    let mut cluster = Cluster::start(temp.path(), &ENGINES, &report);
+    let staying = StayingReaders::new(ENGINES.len());
+    let mut shared = Shared::new(addrs(&cluster), &report);
+    shared.staying = Some(&staying);
+    let n = leader(&cluster.nodes);
+    cluster.nodes[n].client().run("CONFIG SET read-level local");
+    work(&shared, 1, || {
+        staying.replace_leader(&mut cluster, n, Deposition::Isolation);
+        let before = staying.stale_reads(n);
+        until("a read is stale", || staying.stale_reads(n) > before);
+        cluster.mend();
+    });
+    let error = staying.check().unwrap_err();
+    assert!(error.contains(&format!("a stale read: node{n}")), "{error}");
 }
 
 #[test]

@@ -16,6 +16,7 @@ use super::collections::Collections;
 use super::documents::Author;
 use super::pipelines::PipelineLoad;
 use super::report::Report;
+use super::staying::StayingReaders;
 
 /// A client switches to another node after this long without a reply.
 pub(super) const PATIENCE: Duration = Duration::from_secs(12);
@@ -41,6 +42,8 @@ pub(super) struct Shared<'a> {
     pub(super) collections: Option<&'a Collections>,
     /// The mixed pipelines, if they run too.
     pub(super) pipelines: Option<&'a PipelineLoad>,
+    /// The readers that stay on their members, if they run too.
+    pub(super) staying: Option<&'a StayingReaders>,
     /// The clients that write and query indexed documents.
     pub(super) authors: &'a [Mutex<Author>],
     pub(super) report: &'a Mutex<Report>,
@@ -58,6 +61,7 @@ impl<'a> Shared<'a> {
             record: Mutex::default(),
             collections: None,
             pipelines: None,
+            staying: None,
             authors: &[],
             report,
             stop: AtomicBool::new(false),

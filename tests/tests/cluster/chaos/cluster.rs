@@ -8,7 +8,7 @@ use std::time::Duration;
 use kvd::exit;
 use kvd::resp::Reply;
 use kvd_tests::proxy::{Id, Wires, source_address};
-use kvd_tests::{Client, Node, PATIENCE, QUICK_TIMEOUTS, env_number, until};
+use kvd_tests::{Client, Node, PATIENCE, env_number, until};
 use rand::Rng as _;
 use rand::rngs::StdRng;
 
@@ -40,6 +40,9 @@ pub(super) const SHORTLY: Duration = Duration::from_secs(1);
 
 /// How long commands wait for a leader.
 const HOLD_MS: &str = "2000";
+
+/// kvd's default election timeout.
+pub(super) const ELECTION_MS: u64 = 250;
 
 /// Entries between two log purges are few, so that members catch up by snapshots as well.
 const LOG_BYTES: &str = "100000";
@@ -86,9 +89,8 @@ impl<'a> Cluster<'a> {
         let disk = self.root.join(format!("disk{n}"));
         fs::create_dir(&disk).unwrap();
         self.mounts.extend(Mount::over(&disk));
-        let node = Node::new(&disk, &format!("node{n}"), backend)
-            .with(&[QUICK_TIMEOUTS])
-            .with_deltas();
+        let mut node = Node::new(&disk, &format!("node{n}"), backend).with_deltas();
+        set_timeouts(&mut node, ELECTION_MS);
         let id = Arc::<Mutex<Id>>::default();
         let proxy = self.wires.proxy(node.raft_port, id.clone()).unwrap();
         let addr = format!("127.0.0.1:{proxy}");
@@ -131,6 +133,15 @@ impl<'a> Cluster<'a> {
             ..State::default()
         });
         self.learn_id(n);
+    }
+
+    /// Restarts all members of a healed cluster with this election timeout.
+    pub(super) fn restart_with_timeout(&mut self, election_ms: u64) {
+        for n in 0..self.nodes.len() {
+            self.kill(n);
+            set_timeouts(&mut self.nodes[n], election_ms);
+        }
+        self.settle();
     }
 
     pub(super) fn id(&self, n: usize) -> Id {
@@ -360,6 +371,13 @@ impl<'a> Cluster<'a> {
             .status();
         println!("evidence in {}: {copied:?}", to.display());
     }
+}
+
+/// Sets the timeouts of later starts, in the ratio of their defaults.
+fn set_timeouts(node: &mut Node, election_ms: u64) {
+    let heartbeat_ms = election_ms * 3 / 10;
+    node.set_env("KVD_ELECTION_TIMEOUT", Some(&format!("{election_ms}ms")));
+    node.set_env("KVD_HEARTBEAT_INTERVAL", Some(&format!("{heartbeat_ms}ms")));
 }
 
 /// The kernel's wait state of each thread of a process.

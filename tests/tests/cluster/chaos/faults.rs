@@ -140,11 +140,7 @@ impl Cluster<'_> {
                 self.mend();
             }
             "pause" | "pause-leader" if self.awake(n) => self.pause(n),
-            "isolate" | "isolate-leader" => {
-                for other in 0..count {
-                    self.part(n, other);
-                }
-            }
+            "isolate" | "isolate-leader" => self.isolate(n),
             "one-way" => self.wires.cut(self.id(n), self.id(m)),
             // Two halves, and one member that is connected to both.
             "bridge" => {
@@ -190,10 +186,17 @@ impl Cluster<'_> {
     }
 
     /// A member that claims to be the leader.
-    fn leads(&self) -> Option<usize> {
+    pub(super) fn leads(&self) -> Option<usize> {
         (0..self.nodes.len()).find(|n| {
             self.awake(*n) && self.nodes[*n].info("raft_role").as_deref() == Some("leader")
         })
+    }
+
+    /// Cuts all links of a member.
+    pub(super) fn isolate(&self, n: usize) {
+        for other in 0..self.nodes.len() {
+            self.part(n, other);
+        }
     }
 
     /// Cuts the link between two members.

@@ -13,6 +13,7 @@ mod liveness;
 mod membership;
 mod pipelines;
 mod report;
+mod staying;
 
 use std::any::Any;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -33,13 +34,14 @@ use rand::rngs::StdRng;
 use rand::{Rng as _, SeedableRng as _};
 
 use self::clients::{Shared, Worker};
-use self::cluster::Cluster;
+use self::cluster::{Cluster, ELECTION_MS};
 use self::collections::Collections;
 use self::disks::Mount;
 use self::documents::Author;
 use self::faults::{Deck, FAULTS};
 use self::pipelines::PipelineLoad;
 use self::report::Report;
+use self::staying::{DEPOSITIONS, StayingReaders};
 
 const CLIENTS: u64 = 5;
 
@@ -64,6 +66,9 @@ const EACH_FAULT_SECONDS_MAX: u64 = 300;
 
 /// The delay in each direction of a long link, on which a leader has several entries in flight.
 const LONG_LINK_MS: u64 = 15;
+
+/// In a timed stretch with leases, one step in this many deposes the leader.
+const STEPS_PER_DEPOSITION: u64 = 6;
 
 /// Which faults are in this run.
 fn faults() -> Vec<&'static str> {
@@ -92,6 +97,8 @@ struct Stretch<'a> {
     seconds: Option<u64>,
     seed: u64,
     has_long_links: bool,
+    /// The members read at the level `lease`, and readers stay on deposed leaders.
+    has_leases: bool,
     report: &'a Mutex<Report>,
 }
 
@@ -105,10 +112,29 @@ impl Stretch<'_> {
         let mut told = format!("KVD_SEED={seed} KVD_CHAOS_ENGINES={engines}");
         told += &seconds.unwrap_or_default();
         told += &format!(" KVD_CHAOS_LONG_LINKS={}", u8::from(self.has_long_links));
+        told += &format!(" KVD_CHAOS_LEASES={}", u8::from(self.has_leases));
+        if self.has_leases {
+            told += &format!(" KVD_CHAOS_ELECTION_MS={}", self.election_ms());
+        }
         if self.faults.len() < FAULTS.len() {
             told += &format!(" KVD_CHAOS_FAULTS={}", self.faults.join(","));
         }
         told
+    }
+
+    /// The election timeout while faults are injected.
+    fn election_ms(&self) -> u64 {
+        if !self.has_leases {
+            return ELECTION_MS;
+        }
+        // With the default, an election takes longer than a lease lasts, even if no voter keeps its
+        // promise. Only long links need that much time.
+        let usual = if self.has_long_links {
+            ELECTION_MS
+        } else {
+            40 + self.seed % 3 * 10
+        };
+        env_number("KVD_CHAOS_ELECTION_MS").unwrap_or(usual)
     }
 
     /// Runs the stretch and adds its findings to the report. Returns whether there were none.
@@ -127,12 +153,24 @@ impl Stretch<'_> {
                 .set_latency(Duration::from_millis(LONG_LINK_MS));
         }
         let authors = documents::INDEXES.map(|index| Mutex::new(Author::new(index, self.seed)));
+        let staying = StayingReaders::new(engines.len());
         let mut shared = Shared::new(addrs, self.report);
+        shared.staying = self.has_leases.then_some(&staying);
         shared.collections = Some(&collections);
         shared.pipelines = Some(&pipelines);
         shared.authors = &authors;
         let done = catch_unwind(AssertUnwindSafe(|| {
+            if self.has_leases {
+                for node in &mut cluster.nodes {
+                    node.set_env("KVD_READ_LEVEL", Some("lease"));
+                }
+                cluster.restart_with_timeout(self.election_ms());
+            }
             let workers = self.disturb(&mut cluster, &shared);
+            // The checks need a leader that stays, also on a busy machine.
+            if self.election_ms() < ELECTION_MS {
+                cluster.restart_with_timeout(ELECTION_MS);
+            }
             self.judge(&mut cluster, &shared, workers);
         }));
         cluster.read_logs();
@@ -161,6 +199,11 @@ impl Stretch<'_> {
             {
                 until("entries overlap", || pipelines.overlapped() > 0);
             }
+            if let Some(staying) = shared.staying {
+                for way in DEPOSITIONS {
+                    staying.depose(cluster, way);
+                }
+            }
             let (limit, pause_ms_max) = match self.seconds {
                 Some(seconds) => (seconds, 1300),
                 None => (EACH_FAULT_SECONDS_MAX, 400),
@@ -173,6 +216,15 @@ impl Stretch<'_> {
                 if random.next_u64().is_multiple_of(4) {
                     cluster.mend();
                     continue;
+                }
+                if let Some(staying) = shared.staying {
+                    let chance = random.next_u64();
+                    if self.seconds.is_some() && chance.is_multiple_of(STEPS_PER_DEPOSITION) {
+                        let way = random.next_u64() as usize % DEPOSITIONS.len();
+                        staying.depose(cluster, DEPOSITIONS[way]);
+                        continue;
+                    }
+                    staying.watch_leader(cluster);
                 }
                 let name = match (deck.deal(), self.seconds) {
                     (Some(name), _) => name,
@@ -195,6 +247,10 @@ impl Stretch<'_> {
 
     /// Checks all guarantees.
     fn judge(&self, cluster: &mut Cluster<'_>, shared: &Shared<'_>, workers: Vec<Worker<'_>>) {
+        if let Some(staying) = shared.staying {
+            let counts = staying.check().unwrap_or_else(|error| panic!("{error}"));
+            self.report.lock().unwrap().exercised(counts);
+        }
         let count = cluster.nodes.len();
         for (n, mut worker) in workers.into_iter().enumerate() {
             let settled = worker.settle(&mut cluster.nodes[n % count].client());
@@ -267,6 +323,12 @@ fn work<'a>(shared: &'a Shared<'a>, seed: u64, meanwhile: impl FnOnce()) -> Vec<
                 scope.spawn(move || pipelines.run(shared, id, seed * CLIENTS + id as u64));
             }
         }
+        if let Some(staying) = shared.staying {
+            for n in 0..shared.addrs.len() {
+                scope.spawn(move || staying.write(shared, n));
+                scope.spawn(move || staying.read(shared, n));
+            }
+        }
         for author in shared.authors {
             scope.spawn(move || author.lock().unwrap().run(shared));
         }
@@ -330,6 +392,7 @@ fn histories_of_real_processes_under_faults_are_linearizable() {
             seconds: left.map(|left| left.min(STRETCH_SECONDS_MAX)),
             seed: seed + n,
             has_long_links: env_number("KVD_CHAOS_LONG_LINKS").unwrap_or(n % 2) != 0,
+            has_leases: env_number("KVD_CHAOS_LEASES").map_or(n % 3 == 2, |leases| leases != 0),
             report: &report,
         };
         let well = stretch.run();
@@ -369,6 +432,26 @@ fn overlapping_entries_on_long_links_survive_changes_of_leader() {
         seconds: None,
         seed: env_number("KVD_SEED").unwrap_or(1),
         has_long_links: true,
+        has_leases: false,
+        report: &report,
+    };
+    let is_clean = stretch.run();
+    println!("{}", report.lock().unwrap());
+    assert!(is_clean, "a consistency check failed");
+}
+
+/// The default run has no leases either. Each stretch with them begins with every deposition.
+#[test]
+fn readers_that_stay_on_a_deposed_leader_see_nothing_stale_under_leases() {
+    let _shared = shared();
+    let report = Mutex::new(Report::new());
+    let stretch = Stretch {
+        engines: "redb,redb,redb",
+        faults: &["kill", "one-way", "clock"],
+        seconds: None,
+        seed: env_number("KVD_SEED").unwrap_or(1),
+        has_long_links: false,
+        has_leases: true,
         report: &report,
     };
     let is_clean = stretch.run();
