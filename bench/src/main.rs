@@ -42,7 +42,7 @@ use self::systems::Kind;
 /// Benchmarks kvd against Redis or Valkey and etcd on this machine, and prints the ratios
 #[derive(Debug, Parser)]
 struct Args {
-    /// Rows and sets of rows: table, capacity, keys, larger, replicated, zones, commits,
+    /// Rows and sets of rows: table, capacity, keys, larger, replicated, zones, reads, commits,
     /// operations, shards, costs, cliffs, values, more, sustained, tails, commands, scripts, sizes,
     /// queues, engines, plugin, cold, documents, all
     #[arg(long, value_delimiter = ',', default_value = "table")]
@@ -88,7 +88,7 @@ struct Args {
     #[arg(long)]
     quick: bool,
     /// Data directory, on the disk to measure [default: in the target folder, or in /dev/shm for
-    /// zones, commits, costs and most cliffs]
+    /// zones, reads, commits, costs and most cliffs]
     #[arg(long, value_name = "DIR")]
     dir: Option<PathBuf>,
     /// Data directories for the second and third node of a cluster, on disks of their own

@@ -1,5 +1,6 @@
 //! The load generators.
 
+pub(crate) mod applications;
 pub(crate) mod callers;
 pub(crate) mod driver;
 pub(crate) mod jobs;

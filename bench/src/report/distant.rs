@@ -5,10 +5,11 @@ use super::{Outcome, Report};
 use crate::methods::distant::COLUMNS;
 use crate::rows::{self, Row};
 
-/// Both tables. One without results is empty.
-pub(super) fn tables(report: &Report) -> [String; 2] {
+/// All three tables. One without results is empty.
+pub(super) fn tables(report: &Report) -> [String; 3] {
     [
         table(report, rows::ZONES, "three zones, per second", grouped),
+        table(report, rows::READS, "three zones, median in ms", short),
         table(report, rows::COMMITS, "median, in commits", short),
     ]
 }
@@ -54,6 +55,6 @@ mod tests {
                        | --- | --- | --- | --- |\n\
                        | `lone-set` | a lone SET | 1.10 | 1.20 |\n\
                        | `mix` | a random mix on one connection | 59.0 |  |\n";
-        assert_eq!(tables(&report), ["", commits]);
+        assert_eq!(tables(&report), ["", "", commits]);
     }
 }

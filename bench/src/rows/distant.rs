@@ -4,6 +4,8 @@ use super::{Method, Row};
 use crate::load::workers::{Producers, PushEnd};
 use crate::methods::distant::Distant;
 use crate::methods::distant::commits::{Burst, Call, GET_STORED, POP_STORED, Probe};
+use crate::methods::distant::reads::{ReadLoad, Reader};
+use crate::systems::Profile;
 use crate::work::{Route, SET, VALUE_BYTES};
 
 #[rustfmt::skip]
@@ -14,6 +16,26 @@ pub(super) const ZONES: &[Row] = &[
     zones("zones-publish", "RPUSH with PUBLISH", "publish").at_least(0.6),
     zones("zones-bullmq", "a BullMQ job, from `add` until it runs", "job").at_least(0.6),
 ];
+
+#[rustfmt::skip]
+pub(super) const READS: &[Row] = &[
+    reads("read-alone", "GET, alone", Profile::Default, ALONE),
+    reads("read-writers", "GET, beside ten writers", Profile::Default, BESIDE_WRITERS),
+    reads("read-django", "a Django page", Profile::Default, DJANGO),
+    reads("read-watch", "WATCH, GET and a transaction", Profile::Default, WATCH),
+    reads("read-rq", "20 RQ jobs", Profile::Default, RQ),
+    reads("lease-alone", "GET under a lease, alone", Profile::Lease, ALONE),
+    reads("lease-writers", "GET under a lease, beside ten writers", Profile::Lease, BESIDE_WRITERS).at_most(1.0),
+    reads("lease-django", "a Django page under a lease", Profile::Lease, DJANGO).at_most(1.3),
+    reads("lease-watch", "WATCH, GET and a transaction under a lease", Profile::Lease, WATCH).at_most(1.3),
+    reads("lease-rq", "20 RQ jobs under a lease", Profile::Lease, RQ).at_most(1.25),
+];
+
+const ALONE: ReadLoad = ReadLoad::Get { writers: 0 };
+const BESIDE_WRITERS: ReadLoad = ReadLoad::Get { writers: 10 };
+const DJANGO: ReadLoad = ReadLoad::Application("django");
+const WATCH: ReadLoad = ReadLoad::Application("watch");
+const RQ: ReadLoad = ReadLoad::Application("rq");
 
 #[rustfmt::skip]
 pub(super) const COMMITS: &[Row] = &[
@@ -83,6 +105,11 @@ const fn bulk(depth: u32, value_bytes: u32, connections: u32) -> Probe {
 
 const fn zones(id: &'static str, what: &'static str, call: &'static str) -> Row {
     Row::new(id, what, "control", Method::Distant(Distant::Zones(call)))
+}
+
+const fn reads(id: &'static str, what: &'static str, profile: Profile, load: ReadLoad) -> Row {
+    let method = Method::Distant(Distant::Reads(Reader { profile, load }));
+    Row::new(id, what, "control", method)
 }
 
 const fn leader(id: &'static str, what: &'static str, probe: Probe) -> Row {

@@ -28,6 +28,9 @@ pub(crate) const TABLE: &[Row] = table::ROWS;
 /// The rates of members in three zones.
 pub(crate) const ZONES: &[Row] = distant::ZONES;
 
+/// The latencies of one reader in three zones.
+pub(crate) const READS: &[Row] = distant::READS;
+
 /// The latencies that are counted in commits.
 pub(crate) const COMMITS: &[Row] = distant::COMMITS;
 
@@ -46,6 +49,7 @@ pub(crate) const SETS: &[(&str, &[Row])] = &[
     ("plugin", engines::PLUGIN),
     ("replicated", strings::REPLICATED),
     ("zones", ZONES),
+    ("reads", READS),
     ("commits", COMMITS),
     ("operations", strings::OPERATIONS),
     ("shards", shards::ROWS),

@@ -61,6 +61,8 @@ pub(crate) enum Profile {
     Archive,
     /// A directory for BGSAVE on the same disk.
     Backups,
+    /// `--read-level lease`.
+    Lease,
 }
 
 impl Spec {
@@ -136,6 +138,7 @@ impl Spec {
         match self.kind {
             Kind::Kvd(1, Profile::Archive) => format!("{kvd}, {engine}, archiving"),
             Kind::Kvd(1, _) => format!("{kvd}, {engine}"),
+            Kind::Kvd(nodes, Profile::Lease) => format!("{kvd}, {engine}, {nodes} nodes, lease"),
             Kind::Kvd(nodes, _) => format!("{kvd}, {engine}, {nodes} nodes"),
             Kind::ReplicatedPeer => format!("{peer}, always, 2 replicas"),
             Kind::Peer => format!("{peer}, always"),
@@ -170,6 +173,7 @@ impl Profile {
                 "--archive-max-lag=1s".to_owned(),
             ],
             Profile::Backups => vec![format!("--backup-dir={}/backups", setup.dir.display())],
+            Profile::Lease => vec!["--read-level=lease".to_owned()],
             Profile::Tls => {
                 certificates::create(&setup.dir)?;
                 let dir = setup.dir.display();

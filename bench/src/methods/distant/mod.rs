@@ -1,17 +1,19 @@
 //! Three members with a delayed link and delayed syncs, beside the control and etcd.
 
 pub(crate) mod commits;
+pub(crate) mod reads;
 mod zones;
 
 use anyhow::{Context as _, Result};
 
 use self::commits::Probe;
+use self::reads::Reader;
 use crate::delays::Delays;
 use crate::report::Outcome;
 use crate::rows::Row;
 use crate::sample::{Load, Sample};
 use crate::setup::Setup;
-use crate::systems::{Kind, Pool, Spec, System};
+use crate::systems::{Kind, Pool, Profile, Spec, System};
 use crate::usage::{self, Usage};
 use crate::work::Route;
 
@@ -26,6 +28,8 @@ const KEYS: u64 = 1000;
 pub(crate) enum Distant {
     /// The rate of this call of `callers.mjs`, over the control's.
     Zones(&'static str),
+    /// A median latency in three zones, over the control's.
+    Reads(Reader),
     /// A median latency, in commits.
     Commits(Probe, Route),
 }
@@ -33,14 +37,16 @@ pub(crate) enum Distant {
 impl Distant {
     /// The systems that the rows of its table share. Each starts when a row first needs it.
     pub(crate) fn systems(self) -> [Spec; 4] {
-        let delays = match self {
-            Distant::Zones(_) => Delays::ZONES,
-            Distant::Commits(..) => commits::DELAYS,
+        let (delays, profile) = match self {
+            Distant::Zones(_) => (Delays::ZONES, Profile::Default),
+            Distant::Reads(reader) => (Delays::ZONES, reader.profile),
+            Distant::Commits(..) => (commits::DELAYS, Profile::Default),
         };
+        let kvd = Spec::kvd(3, profile).delayed(delays);
         [
-            Spec::KVD3.delayed(delays),
+            kvd,
             Spec::new(Kind::Control).delayed(delays.of_control()),
-            Spec::KVD3.delayed(delays).of_baseline_build(),
+            kvd.of_baseline_build(),
             Spec::ETCD3.delayed(delays),
         ]
         .map(Spec::empty)
@@ -50,6 +56,7 @@ impl Distant {
     pub(crate) fn is_plain(self) -> bool {
         match self {
             Distant::Zones(call) => call == "set",
+            Distant::Reads(_) => false,
             Distant::Commits(probe, _) => probe.is_plain(),
         }
     }
@@ -74,6 +81,7 @@ pub(crate) fn measure(
         let (loads, sample) = pass(distant, system, setup).context(column)?;
         let figure = match distant {
             Distant::Zones(_) => sample.rate,
+            Distant::Reads(_) => sample.p50_ms,
             Distant::Commits(..) => commits::count(sample.p50_ms),
         };
         outcome.columns.insert(column.to_owned(), figure);
@@ -88,6 +96,9 @@ pub(crate) fn measure(
             outcome.figures = rounds.iter().map(|load| load.rate() / control).collect();
             outcome.overall = Some(outcome.columns["kvd"] / control);
         }
+        Distant::Reads(_) => {
+            outcome.figures = rounds.iter().map(|load| load.p50_ms / control).collect();
+        }
         Distant::Commits(..) => {
             outcome.figures = rounds
                 .iter()
@@ -101,6 +112,9 @@ pub(crate) fn measure(
 /// Returns the rounds and their summary, and leaves the system idle.
 fn pass(distant: Distant, system: &mut System, setup: &Setup) -> Result<(Vec<Load>, Sample)> {
     let processes = system.processes();
+    if let Distant::Reads(_) = distant {
+        reads::store(system)?;
+    }
     let log = system.log_counters()?;
     let (rounds, mut sample) = match distant {
         Distant::Zones(call) => {
@@ -110,6 +124,11 @@ fn pass(distant: Distant, system: &mut System, setup: &Setup) -> Result<(Vec<Loa
             let rounds = loads.split_off(1);
             let mut sample = Sample::total_of(&rounds);
             sample.set_cost(Usage::of_all(&processes)? - before, calls);
+            (rounds, sample)
+        }
+        Distant::Reads(reader) => {
+            let rounds = reader.run(system, setup)?;
+            let sample = Sample::total_of(&rounds);
             (rounds, sample)
         }
         Distant::Commits(probe, route) => {
