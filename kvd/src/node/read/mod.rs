@@ -102,7 +102,7 @@ pub(super) struct Barrier {
 /// The origin of a linearizable read.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Caller {
-    Node,
+    OwnWork,
     Client { accepts_lease: bool },
 }
 
@@ -158,11 +158,11 @@ impl Barrier {
 
     /// A linearizable view for the node's own work, where READONLY is no remedy.
     pub(super) async fn pass(&self) -> Result<Reading, Reply> {
-        self.read_linearizable(Caller::Node).await
+        self.read_linearizable(Caller::OwnWork).await
     }
 
     async fn read_linearizable(&self, caller: Caller) -> Result<Reading, Reply> {
-        let is_client = caller != Caller::Node;
+        let is_client = caller != Caller::OwnWork;
         let accepts_lease = matches!(
             caller,
             Caller::Client {
