@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use anyhow::Result;
+use anyhow::{Context as _, Result};
 use serde::{Deserialize, Serialize};
 
 use crate::report::table::grouped;
@@ -21,6 +21,14 @@ pub(crate) struct Load {
 }
 
 impl Load {
+    /// The runs that a script has printed, each as a line of JSON.
+    pub(crate) fn parse_lines(output: &[u8]) -> Result<Vec<Load>> {
+        String::from_utf8_lossy(output)
+            .lines()
+            .map(|line| serde_json::from_str(line).with_context(|| format!("it printed: {line}")))
+            .collect()
+    }
+
     /// Requests per second.
     pub(crate) fn rate(&self) -> f64 {
         self.count as f64 / self.seconds

@@ -34,12 +34,7 @@ pub(crate) fn run(
         .args([SCRIPT, &port.to_string(), application])
         .args([time.as_secs_f64().to_string(), rounds.to_string()]);
     let output = cleanup::run(&mut python, dir, RUN_TIMEOUT + time * rounds)?;
-    String::from_utf8_lossy(&output.stdout)
-        .lines()
-        .map(|line| {
-            serde_json::from_str(line).with_context(|| format!("applications.py printed: {line}"))
-        })
-        .collect()
+    Load::parse_lines(&output.stdout).context("applications.py")
 }
 
 /// Installs the packages below the target folder if they are missing. Returns their Python.

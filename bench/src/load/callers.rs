@@ -25,10 +25,5 @@ pub(crate) fn run(
     node.args([SCRIPT, &port.to_string(), call, &CALLERS.to_string()])
         .args([time.as_secs_f64().to_string(), rounds.to_string()]);
     let output = cleanup::run(&mut node, dir, RUN_TIMEOUT + time * rounds)?;
-    String::from_utf8_lossy(&output.stdout)
-        .lines()
-        .map(|line| {
-            serde_json::from_str(line).with_context(|| format!("callers.mjs printed: {line}"))
-        })
-        .collect()
+    Load::parse_lines(&output.stdout).context("callers.mjs")
 }
