@@ -76,6 +76,11 @@ impl Table {
         !self.has_asked && self.fence.is_none() && self.state.is_shared()
     }
 
+    /// Whether the shard is removed or replaced, so that the others send it no Pub/Sub messages.
+    pub(crate) fn is_forsaken(&self) -> bool {
+        self.state.is_removed() || self.is_replaced
+    }
+
     /// Whether it is fenced until SHARD REPLACE.
     pub(crate) fn awaits_replace(&self) -> bool {
         self.fence.is_some() && !self.is_replaced

@@ -107,6 +107,30 @@ fn cluster_clients_see_no_error_while_shards_come_and_go() {
     assert_eq!(leaving.terminate(), Some(0));
 }
 
+#[test]
+fn subscribers_leave_a_removed_shard_that_keeps_running() {
+    let _shared = shared();
+    let temp = tempfile::tempdir().unwrap();
+    let nodes: Vec<Node> = even(temp.path(), 2, 1, &[]).into_iter().flatten().collect();
+    // The second shard has the slot of this channel.
+    let mut subscribers = Application::start("cluster_subscribers.js a", &nodes, temp.path());
+    until("the clients have subscribed", || {
+        subscribers.output().contains("ready")
+    });
+    until("all four are on the second shard", || {
+        let counted = nodes[1].client().call(&["PUBSUB", "NUMSUB", "a"]);
+        counted == Reply::Array(vec![Reply::bulk("a"), Reply::Int(4)])
+    });
+    shard(&nodes[0], &["remove", "shard1", "--yes"]);
+    until("every client gets messages again", || {
+        nodes[0].client().call(&["PUBLISH", "a", "after"]);
+        let output = subscribers.output();
+        let clients = ["node-redis-2", "node-redis-3", "ioredis", "glide"];
+        (clients.iter()).all(|name| output.contains(&format!("{name} after")))
+    });
+    assert_succeed([subscribers.closing_input()]);
+}
+
 /// Runs a program that must succeed, and returns what it has printed.
 fn run(program: &str, args: &[&str], dir: &Path) -> String {
     let output = Command::new(program)

@@ -5,14 +5,14 @@
 //! on this node, and some workers exit on one. The connections therefore close shortly before held
 //! commands would fail. Those opened after the loss stay, and get definite refusals.
 
-use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::SeqCst;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use derive_new::new;
 use kvd_core::command::session::effect::ClientKind;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::clients::Clients;
 use super::host::{Condition, Host};
@@ -24,6 +24,10 @@ const POLL: Duration = Duration::from_millis(50);
 
 /// A new client that only writes and closes has done so after this time, and keeps its writes.
 const CLOSE_TIME: Duration = Duration::from_millis(100);
+
+/// A subscriber that is sent to another shard is closed this much later. Some clients move only after
+/// a close, and others need the replies to all their subscriptions first.
+const REDIRECT_TIME: Duration = Duration::from_millis(250);
 
 /// The election timeouts without a quorum after which the node counts as cut off.
 const CUT_OFF_TIMEOUTS: u32 = 4;
@@ -39,11 +43,17 @@ pub(crate) struct Reliance {
     uses_leader: AtomicBool,
     /// It was open when the node lost contact, and closes as soon as it needs the leader.
     is_stranded: AtomicBool,
+    /// When a subscription was first refused, because the shard has left.
+    turned_away_at: OnceLock<Instant>,
 }
 
 impl Reliance {
     pub(super) fn record(&self, uses_leader: bool) {
         self.uses_leader.store(uses_leader, SeqCst);
+    }
+
+    pub(super) fn turn_away(&self) {
+        self.turned_away_at.get_or_init(Instant::now);
     }
 
     pub(super) fn must_close(&self) -> bool {
@@ -117,12 +127,14 @@ impl CutOff {
         (values.hold / 5 * 3).max(DISCONNECT_TIMEOUTS_MIN * values.election_timeout)
     }
 
-    /// The other shards send no messages to one that is removed or replaced.
     fn close_forsaken_subscribers(&self) {
         let table = self.routing.shared();
-        if table.is_some_and(|it| it.state.is_removed() || it.is_replaced) {
+        if table.is_some_and(|it| it.is_forsaken()) {
             for client in self.clients.all().values() {
-                if client.kind() == ClientKind::PubSub {
+                let turned_away_at = client.reliance.turned_away_at.get();
+                if client.kind() == ClientKind::PubSub
+                    || turned_away_at.is_some_and(|at| at.elapsed() >= REDIRECT_TIME)
+                {
                     client.kill();
                 }
             }

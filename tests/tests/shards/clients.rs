@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use kvd::keyspace::slot;
 use kvd::resp::Reply;
 use kvd_tests::shards::{add, move_slots, start};
 use kvd_tests::{Node, shared, until};
@@ -81,9 +82,12 @@ fn a_removed_shard_closes_its_subscribers() {
     assert!(channel.receive().is_err() && pattern.receive().is_err());
     // A client that returns to the same node must not stay either.
     plain.asks("PING", "PONG");
-    plain.say("SUBSCRIBE news");
-    drop(plain.receive());
+    plain.say("SUBSCRIBE news; PSUBSCRIBE n*");
+    let moved = format!("MOVED {} {}", slot(b"news"), staying[0].addr());
+    assert_eq!(plain.receive().unwrap(), Reply::error(moved));
+    plain.hears("-MOVED");
     await_closed();
+    until("it is closed too", || plain.try_call(&["PING"]).is_err());
     staying[0].client().asks("PUBLISH news x", "1");
     kept.hears("[message news x]");
 }

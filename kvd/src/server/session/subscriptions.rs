@@ -91,8 +91,22 @@ impl Subscriptions {
         }
     }
 
-    /// Returns one confirmation per name.
+    /// The error for a subscription on a shard that gets no messages any more.
+    fn refusal(&self, first_name: &[u8]) -> Option<Reply> {
+        let table = self.routing.shared().filter(|table| table.is_forsaken())?;
+        // After MOVED, node-redis asks this node for the slots, and loses its subscriptions without them.
+        Some(table.fence.clone().unwrap_or_else(|| {
+            let (slot, is_tls) = (slot(first_name), self.entry.is_tls);
+            self.routing.redirect(&table.state, slot, is_tls)
+        }))
+    }
+
+    /// Returns one confirmation per name, or one error.
     pub(crate) fn subscribe(&mut self, family: Family, names: Vec<Bytes>) -> Vec<Reply> {
+        if let Some(refusal) = names.first().and_then(|name| self.refusal(name)) {
+            self.entry.reliance.turn_away();
+            return vec![refusal];
+        }
         if family == Family::Pattern || names.iter().any(|name| is_sentinel_channel(name)) {
             // A new subscriber must not hear of changes that happened before.
             self.sentinel.announce_changes(None);
