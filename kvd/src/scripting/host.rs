@@ -11,6 +11,7 @@ use tokio::time::Instant;
 
 use super::budget::Aborted;
 use super::execution::{Data, Execution};
+use super::info::info_reply;
 use super::lua::Host;
 use crate::access::Context;
 
@@ -205,10 +206,8 @@ impl Execution<'_, '_> {
                     Reply::Int(receivers as i64)
                 }
                 Action::Effect(Effect::Topics(query)) => super::pubsub_reply(query, audience),
-                // Scripts ask for the version to detect features.
-                Action::Effect(Effect::Info { .. }) => {
-                    let version = self.dialect.reports.version();
-                    Reply::text(format!("# Server\r\nredis_version:{version}\r\n"))
+                Action::Effect(Effect::Info { sections }) => {
+                    info_reply(&sections, self.dialect.reports, self.scripts.node_info())
                 }
                 Action::Art => command::session::server::art(self.dialect.reports),
                 // A script never waits, and no member has its writes yet.

@@ -8,6 +8,7 @@ mod budget;
 mod effects;
 mod execution;
 mod host;
+mod info;
 mod lua;
 mod pubsub;
 mod running;
@@ -31,6 +32,7 @@ use sha1::{Digest as _, Sha1};
 use self::budget::Budget;
 pub(crate) use self::effects::{Effects, ScriptEffect};
 use self::execution::{Data, Execution};
+pub(crate) use self::info::NodeInfo;
 use self::lua::{Dialect, Interpreter};
 pub use self::lua::{fuzz_json, fuzz_msgpack, fuzz_patterns, fuzz_structs};
 pub(crate) use self::pubsub::pubsub_reply;
@@ -52,6 +54,8 @@ pub struct Scripts {
     /// The last reply of TIME, in microseconds.
     last_time_us: Mutex<u64>,
     reported_max: Mutex<Redis>,
+    /// Asks the node's server.
+    node_info: Mutex<Arc<dyn Fn() -> Option<NodeInfo> + Send + Sync>>,
     /// The names under which scripts find the commands.
     renames: Renames,
 }
@@ -90,6 +94,7 @@ impl Scripts {
             running: Running::default(),
             last_time_us: Mutex::new(0),
             reported_max: Mutex::new(Redis::NEWEST),
+            node_info: Mutex::new(Arc::new(|| None)),
             renames: Renames::default(),
         }
     }
@@ -101,6 +106,19 @@ impl Scripts {
     /// Limits the version that scripts see.
     pub(crate) fn report_at_most(&self, redis: Redis) {
         *self.reported_max.locked() = redis;
+    }
+
+    /// Sets where INFO in a script learns about the node.
+    pub(crate) fn describe_node_with(
+        &self,
+        describe: impl Fn() -> Option<NodeInfo> + Send + Sync + 'static,
+    ) {
+        *self.node_info.locked() = Arc::new(describe);
+    }
+
+    fn node_info(&self) -> Option<NodeInfo> {
+        let describe = self.node_info.locked().clone();
+        describe()
     }
 
     /// Executes an interpreted command on a scratch transaction, which afterwards holds exactly the

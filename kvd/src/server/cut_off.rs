@@ -17,6 +17,7 @@ use tokio::time::{Instant, sleep, timeout};
 use super::clients::Clients;
 use super::host::{Condition, Host};
 use super::settings::LiveSettings;
+use crate::node::Role;
 use crate::routing::Routing;
 
 /// How often the node's status is checked for a leader.
@@ -76,6 +77,17 @@ impl CutOff {
     /// Whether the node has been without a quorum for longer than an election takes.
     pub(super) fn is_cut_off(&self) -> bool {
         self.is_cut_off.load(SeqCst)
+    }
+
+    /// Whether a node appears as a primary whatever its role. In standalone mode every node accepts
+    /// writes, unless it is cut off.
+    pub(super) fn poses_as_primary(&self) -> bool {
+        !self.settings.get().cluster_enabled && !self.is_cut_off()
+    }
+
+    /// Whether INFO and ROLE call the node a primary.
+    pub(super) fn appears_as_primary(&self) -> bool {
+        self.poses_as_primary() || self.host.status().role == Role::Leader
     }
 
     pub(super) async fn watch_quorum(self: Arc<Self>) {

@@ -28,7 +28,7 @@ use crate::admission::Admission;
 use crate::config::{LogLevel, Values};
 use crate::env::Env;
 use crate::routing::Routing;
-use crate::scripting::Scripts;
+use crate::scripting::{NodeInfo, Scripts};
 
 /// All parts, for the code that passes requests to them or reports on them. Each needs only parts
 /// that stand before it.
@@ -159,6 +159,15 @@ impl Shared {
             downloads: Downloads::new(&env),
             run_id: digits.concat()[..40].to_owned(),
         };
+        // The node holds the scripts, so they must not hold it in turn.
+        let cut_off = Arc::downgrade(&operations.cut_off);
+        let run_id = operations.run_id.clone();
+        scripts.describe_node_with(move || {
+            Some(NodeInfo {
+                run_id: run_id.clone(),
+                is_primary: cut_off.upgrade()?.appears_as_primary(),
+            })
+        });
         Shared {
             host,
             env,

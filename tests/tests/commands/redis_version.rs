@@ -1,7 +1,7 @@
 //! kvd follows and reports Redis 7.0 up to feature level 6, and 7.4 from level 7.
 
 use kvd::resp::Reply;
-use kvd_tests::{Client, Node, shared, until};
+use kvd_tests::{Client, Node, assert_says, cluster, follower, leader, shared, until};
 
 use crate::dialogue::{Dialogue as _, shown};
 
@@ -20,6 +20,25 @@ fn reported(node: &Node) -> String {
         assert!(reply.contains(&version), "{request:?}: {reply}");
     }
     version
+}
+
+#[test]
+fn info_in_a_script_describes_the_node_that_runs_it() {
+    let (_shared, temp) = (shared(), tempfile::tempdir().unwrap());
+    let nodes = cluster(temp.path(), &["redb"; 3]);
+    let (leading, following) = (&nodes[leader(&nodes)], follower(&nodes));
+    let info = |command, sections: &[&str]| {
+        let request = [command, "return redis.call('INFO', unpack(ARGV))", "0"];
+        shown(&following.client().call(&[&request, sections].concat()))
+    };
+    for (command, node, role) in [("EVAL", leading, "master"), ("EVAL_RO", following, "slave")] {
+        let run_id = format!("run_id:{}\r\n", node.info("run_id").unwrap());
+        let role = format!("role:{role}\r\n");
+        let policy = "maxmemory_policy:noeviction\r\n";
+        assert_says(&info(command, &[]), &[&run_id, &role, policy]);
+        assert_says(&info(command, &["Replication", "MEMORY"]), &[&role, policy]);
+        assert!(!info(command, &["server"]).contains(&role));
+    }
 }
 
 fn idle_ms(client: &mut Client) -> i64 {

@@ -124,11 +124,10 @@ async fn await_arrivals(host: &dyn Host, routing: &Routing) {
     drop(settled.await);
 }
 
-/// The status that clients see. In standalone mode every node accepts writes, so each appears
-/// as a primary, unless it is cut off.
+/// The status that clients see.
 pub(super) fn shown_status(session: &Session, host: &dyn Host, cut_off: &CutOff) -> Status {
     let mut status = cluster::for_transport(host, host.status(), session.entry.is_tls);
-    if !session.settings().cluster_enabled && !cut_off.is_cut_off() {
+    if cut_off.poses_as_primary() {
         status.role = Role::Leader;
         status.members.clear();
     }
