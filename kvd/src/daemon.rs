@@ -10,7 +10,7 @@ use std::time::Duration;
 use futures_util::future::LocalBoxFuture;
 use kvd_core::crash_point;
 
-use crate::config::{LogLevel, NodeConfig};
+use crate::config::{ClientAuth, LogLevel, NodeConfig};
 use crate::env::{self, Listener, Threads};
 use crate::http::Site;
 use crate::node::{Components, Node, StartError};
@@ -83,6 +83,7 @@ async fn serve(launch: Launch, process: &mut dyn Process) -> Result<(), Error> {
     let name = components.dir.identity().name.clone();
     // The replay blocks this thread, so the probes are answered by tasks.
     let lobby = Lobby::new(&config);
+    let client_addrs = open_addrs(&config);
     launch.clients.serve(&lobby, &config, tls.as_ref());
     let site = launch
         .http
@@ -102,6 +103,7 @@ async fn serve(launch: Launch, process: &mut dyn Process) -> Result<(), Error> {
     // Clients that come before the users exist wait in the lobby.
     let accept = async {
         server.create_first_users(&config).await?;
+        server.warn_if_open(&client_addrs);
         lobby.open(server.clone());
         tracing::info!("Ready to accept connections");
         process.accepting();
@@ -123,6 +125,19 @@ async fn serve(launch: Launch, process: &mut dyn Process) -> Result<(), Error> {
     // Clients that sent SHUTDOWN must stay connected until the process exits.
     std::mem::forget(server);
     result
+}
+
+/// The TCP addresses at which a client needs no certificate.
+fn open_addrs(config: &NodeConfig) -> Vec<String> {
+    let values = &config.values;
+    let tls_addr = values.tls_addr.as_deref();
+    let tls_addr = tls_addr.filter(|_| values.tls_auth_clients != ClientAuth::Required);
+    let mut addrs = Vec::new();
+    for addr in config.plain_addr().into_iter().chain(tls_addr) {
+        addrs.push(addr.to_owned());
+        addrs.extend(values.other_addrs(addr).into_iter().map(|(addr, _)| addr));
+    }
+    addrs
 }
 
 async fn stop(node: &Node, server: &RespServer) {

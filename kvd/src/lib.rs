@@ -31,6 +31,8 @@ pub mod progress;
 pub mod push;
 pub mod raft;
 #[doc(hidden)]
+pub mod redis_dir;
+#[doc(hidden)]
 pub mod routing;
 #[doc(hidden)]
 pub mod scripting;

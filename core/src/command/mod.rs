@@ -333,6 +333,10 @@ pub fn session_effect(spec: &Spec, args: &[&[u8]]) -> Option<Result<Effect, Repl
 pub enum Action {
     Effect(Effect),
     BackgroundSave,
+    /// SAVE, which a node refuses with [`session::unsupported::save_refusal`] unless it writes a dump.
+    Save,
+    /// SHUTDOWN SAVE.
+    SaveAndShutdown(session::effect::Shutdown),
     /// Sends the kept reply of a request for which [`Spec::has_constant_reply`] holds.
     ConstantReply,
     Sentinel(session::sentinel::Request),

@@ -44,12 +44,19 @@ pub enum Record<'r> {
     Library(Vec<u8>),
     /// An auxiliary field: name and value.
     Field(Vec<u8>, Vec<u8>),
-    /// The name of a module whose data outside keys was skipped.
-    ModuleData(String),
+    /// A module's data outside keys, which was skipped.
+    ModuleData(ModuleData),
     /// The file is complete. With `rdbchecksum no` it has no checksum.
     End {
         has_checksum: bool,
     },
+}
+
+pub struct ModuleData {
+    /// The name of the module's type.
+    pub name: String,
+    /// It has only counts of 0, as the search module writes without an index.
+    pub is_empty: bool,
 }
 
 pub struct FileReader<R> {

@@ -4,6 +4,7 @@ use std::cell::OnceCell;
 use std::io::Read;
 use std::rc::Rc;
 
+use super::file::ModuleData;
 use super::format::{ARRAY, MODULE, OPAQUE_MODULE, VALKEY_VERSION};
 use super::load::{check_name, stored_bytes};
 use super::{Encoding, Error, Input, Item, Result, STRING, decode, document};
@@ -104,23 +105,31 @@ impl<'r> Value<'r> {
     }
 }
 
-/// Skips the tagged fields that a module has saved, and returns the name of its type.
-pub(super) fn skip_module(input: &mut Input<'_>) -> Result<String> {
+/// Skips the tagged fields that a module has saved outside keys.
+pub(super) fn skip_module(input: &mut Input<'_>) -> Result<ModuleData> {
     let name = module_name(input.length()?);
-    skip_fields(input)?;
-    Ok(name)
+    // The first field says whether the data precedes the keys, and is never 0.
+    let is_empty = skip_fields(input)? <= 1;
+    Ok(ModuleData { name, is_empty })
 }
 
-fn skip_fields(input: &mut Input<'_>) -> Result<()> {
+/// Returns the number of fields other than an integer 0.
+fn skip_fields(input: &mut Input<'_>) -> Result<u64> {
+    let mut count = 0;
     loop {
         match input.length()? {
-            0 => return Ok(()),
-            1 | 2 => _ = input.length()?,
+            0 => return Ok(count),
+            1 | 2 => {
+                if input.length()? == 0 {
+                    continue;
+                }
+            }
             3 => _ = input.array::<4>()?,
             4 => _ = input.array::<8>()?,
             5 => _ = input.string()?,
             _ => return Err(Error::Malformed),
         }
+        count += 1;
     }
 }
 

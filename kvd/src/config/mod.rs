@@ -65,7 +65,7 @@ pub use self::policy::{
     ConfigLimits, DebugCommand, LogFormat, LogLevel, ReadLevel, RedirectMode, entry_bytes_within,
 };
 #[doc(hidden)]
-pub use self::redis::RedisFiles;
+pub use self::redis::RedisLayout;
 pub use self::resolved::{NodeConfig, default_name};
 pub(crate) use self::setting::Setting;
 pub use self::sources::Sources;

@@ -9,9 +9,8 @@ use super::address::{is_off, join, split};
 use super::sources::Merged;
 use super::text_file::read_password;
 use super::{
-    ConfigError, ConfigLimits, ELECTION_TIMEOUT, HEARTBEAT, LogFormat, RaftTls, RedisFiles,
-    Released, Sources, Values, engine_option, is_loopback, members, reachable, repeatable, tls,
-    users,
+    ConfigError, ConfigLimits, ELECTION_TIMEOUT, HEARTBEAT, LogFormat, RaftTls, Released, Sources,
+    Values, engine_option, is_loopback, members, reachable, repeatable, tls, users,
 };
 
 /// All settings of a node and its server.
@@ -26,7 +25,6 @@ pub struct NodeConfig {
     file: Option<PathBuf>,
     /// The users to create if the cluster has none.
     pub(crate) users: Vec<Declared>,
-    redis_files: RedisFiles,
     pub(crate) released: Released,
 }
 
@@ -47,11 +45,16 @@ impl NodeConfig {
         } = sources.merge()?;
         values.inert = redis.check(values.maxmemory, &mut warnings)?;
         redis.complete(&mut values, &given, as_redis);
-        warnings.extend(redis.notice());
-        warnings.extend(repeatable::renames_warning(&values));
         let has_directory = given.contains(&"dir")
             || given.contains(&"directory")
             || values.directory != Path::new(super::DIRECTORY);
+        values.redis_layout = redis.layout(as_redis, has_directory);
+        if values.redis_files {
+            values.redis_layout.check()?;
+            redis.note_layout_in_use();
+        }
+        warnings.extend(redis.notice());
+        warnings.extend(repeatable::renames_warning(&values));
         if values.name.is_empty() {
             values.name = default_name(&values.directory);
         }
@@ -84,7 +87,6 @@ impl NodeConfig {
             given,
             file,
             users,
-            redis_files: redis.files(as_redis, has_directory),
         })
     }
 
@@ -116,12 +118,6 @@ impl NodeConfig {
     #[doc(hidden)]
     pub fn file(&self) -> Option<&Path> {
         self.file.as_deref()
-    }
-
-    /// Where a Redis with this configuration keeps its data.
-    #[doc(hidden)]
-    pub fn redis_files(&self) -> &RedisFiles {
-        &self.redis_files
     }
 
     /// Whether every peer must have a certificate from a CA that is reserved for members.
@@ -182,6 +178,11 @@ impl Values {
             remote.map_or(addr, |(addr, _)| addr),
             &self.announce_raft_addr,
         )
+    }
+
+    /// Whether every backup also replaces Redis's dump.
+    pub(crate) fn writes_dump(&self) -> bool {
+        self.redis_files && !self.redis_layout.dump.as_os_str().is_empty()
     }
 
     pub(super) fn sizes_only_engine_cache(&self) -> bool {

@@ -19,7 +19,7 @@ use super::units::{MICROSECOND, MILLISECOND, SECOND};
 use super::{
     ADDR, ArchiveSettings, BACKEND, ClientAuth, ConfigLimits, Consistency, DIRECTORY, DebugCommand,
     ELECTION_TIMEOUT, HEARTBEAT, InertParameters, LOG_BYTES, LogLevel, MemoryPlan, RAFT_ADDR,
-    RaftTls, RedirectMode, address, archive, engine_option, members,
+    RaftTls, RedirectMode, RedisLayout, address, archive, engine_option, members,
 };
 use crate::push::{Events, OutputLimit};
 
@@ -78,6 +78,7 @@ settings! {
         /// The hosts that `bind` lists besides that of `addr`. A leading `-` makes one optional.
         other_hosts: Vec<String> = Vec::new();
         inert: InertParameters = InertParameters::default();
+        redis_layout: RedisLayout = RedisLayout::default();
         /// The class `pubsub` of `client-output-buffer-limit`.
         subscriber_limit: OutputLimit = OutputLimit::default();
         /// What `rename-command` has changed.
@@ -163,6 +164,14 @@ settings! {
         backup_interval: Option<Duration> = None, OffAt("0", Time(SECOND, 0..=I32_MAX)), Live;
         /// Number of this node's backups to keep; 0 keeps all
         backup_keep: Option<usize> = Some(7), OffAt("0", Integer(0..=I32_MAX)), Live;
+    }
+    "Redis's files" {
+        /// Take over Redis's files in the data directory. The first start imports them, and SAVE and
+        /// every backup also write the RDB file
+        redis_files: bool = false, Bool, Switch;
+        /// The data to start with, after Redis's files have changed. The refused start prints the
+        /// possible values, and each works once
+        use_data: Option<String> = None, OffAt("", Text("NAME:CODE", non_empty));
     }
     "Archive" {
         /// Directory or s3://BUCKET/PREFIX for base snapshots and the log. Use the same on every

@@ -8,6 +8,7 @@
 //! DIR/groups/0/engine   the engine's files
 //! DIR/groups/0/snapshots
 //! DIR/replaced-N        a node that a restore has moved aside
+//! DIR/import-partial    a node that a start is building from Redis's files
 //! ```
 
 mod identity;
@@ -15,6 +16,7 @@ pub(crate) mod ids;
 pub(crate) mod incarnation;
 mod owner;
 mod replace;
+mod staging;
 #[cfg(test)]
 mod tests;
 
@@ -34,6 +36,8 @@ pub use self::owner::{KeepOwner, check_access};
 #[doc(hidden)]
 pub use self::replace::{is_half_restored, last_replaced, set_aside};
 use self::replace::{is_ready_for_restore, unmark};
+#[doc(hidden)]
+pub use self::staging::{Occupant, Staging};
 use crate::env::Random;
 #[doc(hidden)]
 pub use crate::fs::{replace_file, sync_dir, unfinished};
@@ -462,6 +466,13 @@ impl DataDir {
         let path = self.path.join("NODE");
         replace_file(&path, &bytes).map_err(|source| DataDirError::Io { path, source })
     }
+}
+
+/// Whether a node may have a file or folder of this name in its data directory.
+pub(crate) fn is_reserved(name: &Path) -> bool {
+    let others = ["LOCK", "ADDRESSES", "backups", staging::FOLDER];
+    let mut names = replace::NAMES.iter().chain(&others);
+    names.any(|reserved| name == *reserved) || name == replace::MARKER
 }
 
 /// Whether a directory is empty, apart from the entries of a fresh volume and those files of kvd's

@@ -17,11 +17,11 @@ pub(super) const REPLACED: &str = "replaced-";
 const PARTIAL: &str = "replaced-partial";
 
 /// A node's files, in the order in which they are moved.
-const NAMES: [&str; 3] = ["NODE", "FENCED", "groups"];
+pub(super) const NAMES: [&str; 3] = ["NODE", "FENCED", "groups"];
 
 /// Exists from before the old `NODE` leaves until a new one is there. Without it, a start in between
 /// would take the directory for a new one and serve an empty cluster.
-const MARKER: &str = "RESTORING";
+pub(super) const MARKER: &str = "RESTORING";
 
 impl Identity {
     /// A recovery rebuilds a member, whose data may be the only copy. A restore rebuilds a node that
@@ -98,13 +98,20 @@ fn number_partial(path: &Path) -> Result<PathBuf, DataDirError> {
 ///
 /// After an interruption no node starts in the directory, and a second call moves the rest.
 pub fn set_aside(path: &Path) -> Result<Option<PathBuf>, DataDirError> {
+    let has_node = has_files(path) && !has_restored_part(path);
+    let has_work = has_node || has_files(&path.join(PARTIAL));
+    let _lock = has_work.then(|| lock(path)).transpose()?;
+    set_aside_locked(path)
+}
+
+/// As [`set_aside`], for a caller that holds the directory's lock.
+pub(super) fn set_aside_locked(path: &Path) -> Result<Option<PathBuf>, DataDirError> {
     let (partial, has_node) = (
         path.join(PARTIAL),
         has_files(path) && !has_restored_part(path),
     );
     let clashes = |folder: &Path| NAMES.iter().any(|it| has(folder, it) && has(path, it));
     let is_whole = has_files(&partial) && (!has_node || clashes(&partial));
-    let _lock = (has_node || is_whole).then(|| lock(path)).transpose()?;
     if is_whole {
         number_partial(path)?;
     }

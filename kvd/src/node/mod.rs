@@ -43,6 +43,7 @@ pub use self::error::StartError;
 use self::judge::StopRefusal;
 use self::lifecycle::Lifecycle;
 pub use self::membership::JOIN_INTENTS;
+pub(crate) use self::membership::feature_level::offered_level;
 use self::port::PeerPort;
 pub(crate) use self::read::spool::{ReplySpool, SpooledPiece};
 use self::services::{Resources, Services};

@@ -8,6 +8,7 @@ pub mod archive;
 mod compact;
 mod migrate;
 mod new_cluster;
+mod new_node;
 mod repair;
 mod verify;
 
@@ -17,7 +18,7 @@ use std::sync::Arc;
 
 use kvd_core::keyspace::{Failure, View};
 use kvd_core::shards::Label;
-use kvd_core::storage::{self, Caps, Store};
+use kvd_core::storage::{self, Budget, Caps, Store};
 use openraft::EntryPayload;
 
 pub use self::compact::{Compacted, compact_data};
@@ -25,9 +26,12 @@ pub use self::migrate::{Migrated, Place, migrate, migrate_with_progress};
 pub use self::new_cluster::{
     Reborn, force_new_cluster, force_with_label, restore_snapshot, restore_with_progress,
 };
+#[doc(hidden)]
+pub use self::new_node::NewNode;
 pub use self::repair::{Repaired, applied_index, drop_from, drop_tail};
 pub use self::verify::{DataReport, Saved, save_snapshot, verify_data, write_snapshot};
 use crate::data_dir::{DataDir, DataDirError, Stage};
+use crate::env::MemoryLimits;
 use crate::node::OpenEngine;
 use crate::raft::apply::entries::executor::{Executor, Stop};
 use crate::raft::apply::position::Position;
@@ -40,6 +44,23 @@ const ENTRIES_AT_ONCE: usize = 1024;
 
 /// The bytes of entries applied in one batch of a long replay.
 const BYTES_AT_ONCE: usize = 256 << 10;
+
+/// The most memory for values and unflushed changes during a replay.
+const TABLE_BYTES_MAX: u64 = 512 << 20;
+
+/// Flushes take most of a replay's time, so nearly all of the table is for unflushed changes.
+fn replay_budget() -> Budget {
+    let limits = MemoryLimits::current();
+    let shares = [limits.machine, limits.cgroup].into_iter().flatten();
+    let total = shares
+        .map(|bytes| bytes / 3)
+        .fold(TABLE_BYTES_MAX, u64::min) as usize;
+    Budget {
+        total,
+        cache: total,
+        unflushed: total / 8 * 7,
+    }
+}
 
 /// The failure of an offline operation.
 #[derive(Debug, thiserror::Error)]
@@ -158,13 +179,18 @@ impl StoppedNode {
                 fits
             });
             rest = &rest[self.executor.apply_some(some)?.len()..];
-            self.store.tidy();
-            let counters = self.store.counters();
-            if counters.unflushed.bytes > counters.unflushed_bytes_max {
-                self.store.sync()?;
-            } else {
-                self.store.tend()?;
-            }
+            self.flush_if_full()?;
+        }
+        Ok(())
+    }
+
+    fn flush_if_full(&self) -> Result<(), Error> {
+        self.store.tidy();
+        let counters = self.store.counters();
+        if counters.unflushed.bytes > counters.unflushed_bytes_max {
+            self.store.sync()?;
+        } else {
+            self.store.tend()?;
         }
         Ok(())
     }

@@ -45,7 +45,7 @@ use self::shared::Shared;
 pub use crate::compat::server::{Server, serve};
 pub use crate::compat::service::Service;
 pub use crate::compat::settings::ServerSettings;
-use crate::config::{LogLevel, NodeConfig, Values};
+use crate::config::{LogLevel, NodeConfig, Values, is_loopback};
 use crate::env::{self, Env, Listener};
 use crate::metrics::Metrics;
 use crate::tls::Tls;
@@ -89,6 +89,21 @@ impl RespServer {
     pub(crate) async fn create_first_users(&self, config: &NodeConfig) -> Result<(), String> {
         let (host, access) = (&*self.shared.host, &self.shared.logins.access);
         first_users::create_first_users(host, access, config).await
+    }
+
+    /// Warns if clients on other hosts need no password. `addrs` are those of the client ports.
+    pub(crate) fn warn_if_open(&self, addrs: &[String]) {
+        let shared = &self.shared;
+        let exposed = addrs.iter().find(|addr| !is_loopback(addr));
+        if let Some(addr) = exposed
+            && !shared.settings.get().protected_mode
+            && shared.logins.is_open()
+        {
+            tracing::warn!(
+                "{addr} needs no password, so anyone who reaches it can read and change all data; \
+                 set requirepass, or keep the port private"
+            );
+        }
     }
 
     /// See [`logins::Logins::may_observe`].

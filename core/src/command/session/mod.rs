@@ -14,7 +14,7 @@ pub mod server;
 pub mod shard;
 pub mod sync;
 pub(super) mod transaction;
-pub(super) mod unsupported;
+pub mod unsupported;
 
 /// What the function of a session command returns.
 pub(super) type Answer = Result<effect::Effect, crate::resp::Reply>;

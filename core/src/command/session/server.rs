@@ -56,6 +56,7 @@ pub(crate) const ROWS: &[Spec] = &Group::Server.rows([
         .flags(ALWAYS.with(NOSCRIPT).with(FAST).with(Flags::DANGEROUS))
         .about("2.8.12", "", "Returns this node's replication role"),
     Spec::session("shutdown", -1, shutdown)
+        .action(shutdown_action)
         .flags(
             ADMIN
                 .with(Flags::NO_MULTI)
@@ -217,6 +218,15 @@ fn shutdown(args: &[&[u8]]) -> Answer {
         return Err(syntax_error());
     }
     Ok(Effect::Shutdown(shutdown))
+}
+
+fn shutdown_action(args: &[&[u8]]) -> Option<Result<Action, Reply>> {
+    match shutdown(args) {
+        Ok(Effect::Shutdown(shutdown)) if args.iter().any(|arg| is_word(arg, "SAVE")) => {
+            Some(Ok(Action::SaveAndShutdown(shutdown)))
+        }
+        _ => None,
+    }
 }
 
 fn backup_read(args: &[&[u8]]) -> Answer {

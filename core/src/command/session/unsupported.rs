@@ -8,7 +8,7 @@ use crate::command::replicated::acl::Categories;
 use crate::command::session::effect::Effect;
 use crate::command::table::flag_sets::NOSCRIPT;
 use crate::command::table::key_flags::KeyFlags;
-use crate::command::{Flags, Group, Spec};
+use crate::command::{Action, Flags, Group, Spec};
 use crate::resp::Reply;
 
 /// The flags that Redis reports for REPLICAOF.
@@ -55,7 +55,8 @@ pub(crate) const ROWS: &[Spec] = &[
             "replicationid offset",
             "Refused: nodes replicate by Raft",
         ),
-    Spec::session("save", 1, refuse_save)
+    Spec::session("save", 1, |_| Err(save_refusal()))
+        .action(|_| Some(Ok(Action::Save)))
         .flags(
             Flags::ADMIN
                 .with(NOSCRIPT)
@@ -66,7 +67,7 @@ pub(crate) const ROWS: &[Spec] = &[
             Group::Server,
             "1.0.0",
             "",
-            "Refused: writes are always durable; take backups with `kvd snapshot save`",
+            "With redis-files, writes a backup and the RDB file; otherwise refused, since writes are always durable",
         ),
     Spec::session("bgrewriteaof", 1, refuse_rewrite)
         .flags(Flags::ADMIN.with(NOSCRIPT).with(Flags::NO_ASYNC_LOADING))
@@ -110,8 +111,9 @@ pub(crate) fn no_replication(command: &str) -> Reply {
     ))
 }
 
-fn refuse_save(_: &[&[u8]]) -> Answer {
-    error(
+/// The reply to SAVE from a node that writes no dump.
+pub fn save_refusal() -> Reply {
+    Reply::error(
         "ERR SAVE is not supported: every write is on disk on a majority before its reply; to take \
          a backup, run `kvd snapshot save FILE`",
     )

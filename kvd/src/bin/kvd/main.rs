@@ -25,6 +25,7 @@ mod shard;
 mod signals;
 mod status;
 mod supervisor;
+mod takeover;
 
 use kvd::exit;
 

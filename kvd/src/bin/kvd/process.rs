@@ -2,6 +2,7 @@
 
 use std::io;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use futures_util::future::LocalBoxFuture;
@@ -13,12 +14,27 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use crate::secret::ClusterSecrets;
-use crate::signals::{StopSignals, listen};
+use crate::signals::{StopSignals, listen, on_stop};
 use crate::{logging, supervisor};
 
 /// Signals this close together count as one: Ctrl-C reaches both a node and its supervisor, which
 /// forwards it.
 const SIGNAL_DEBOUNCE: Duration = Duration::from_millis(500);
+
+/// The node has its own handlers of the stop signals.
+static IS_STARTED: AtomicBool = AtomicBool::new(false);
+
+/// Lets SIGTERM and SIGINT end a long start. The first process of a container gets no signal for
+/// which it has no handler.
+pub(crate) fn exit_on_signal_until_started() -> Result<(), crate::Failed> {
+    on_stop(|| {
+        if !IS_STARTED.load(Ordering::SeqCst) {
+            logging::exit_with(exit::INTERRUPTED, || {
+                logging::print_failure("stopped by a signal during the start", None)
+            });
+        }
+    })
+}
 
 pub(crate) struct NodeProcess {
     tls: Option<Arc<Tls>>,
@@ -45,6 +61,7 @@ impl Process for NodeProcess {
     fn started(&mut self) -> io::Result<()> {
         let failed = |failed: crate::Failed| io::Error::other(failed.message);
         let mut signals = StopSignals::new().map_err(failed)?;
+        IS_STARTED.store(true, Ordering::SeqCst);
         let mut hangup = listen(SignalKind::hangup()).map_err(failed)?;
         if let Some(secrets) = self.secrets.take() {
             kvd::env::spawn(secrets.reload_on(listen(SignalKind::hangup()).map_err(failed)?));

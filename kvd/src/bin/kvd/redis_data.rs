@@ -11,11 +11,15 @@ use crate::output::shell_word;
 
 /// Refuses a new node beside a Redis's files. An existing node has data of its own, and only warns.
 pub(crate) fn check(config: &NodeConfig) -> Result<(), Failed> {
-    let (directory, redis) = (&config.values.directory, config.redis_files());
-    let mut files = Vec::from(redis.names.each_ref().map(|name| directory.join(name)));
-    files.extend(with_redis_extension(directory));
+    let (directory, redis) = (&config.values.directory, &config.values.redis_layout);
+    let mut files = Vec::new();
+    // Otherwise `takeover` accounts for the files in the data directory.
+    if !config.values.redis_files {
+        files.extend(redis.names().map(|name| directory.join(name)));
+        files.extend(with_redis_extension(directory));
+    }
     if redis.in_working_directory {
-        files.extend(redis.names.iter().map(|name| Path::new(".").join(name)));
+        files.extend(redis.names().map(|name| Path::new(".").join(name)));
     }
     let Some(file) = files.into_iter().find(|path| has_content(path)) else {
         return Ok(());
@@ -38,7 +42,7 @@ pub(crate) fn check(config: &NodeConfig) -> Result<(), Failed> {
 }
 
 /// The files of a Redis whose configuration gave them other names than this one does.
-fn with_redis_extension(directory: &Path) -> Vec<PathBuf> {
+pub(crate) fn with_redis_extension(directory: &Path) -> Vec<PathBuf> {
     let entries = directory.read_dir().into_iter().flatten().flatten();
     let is_redis = |path: &PathBuf| {
         path.extension()

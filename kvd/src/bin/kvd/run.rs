@@ -19,9 +19,9 @@ use kvd_core::storage::Calls;
 use crate::allocator;
 use crate::pid_file::PidFile;
 use crate::ports::{bind, bind_clients, bind_socket};
-use crate::process::NodeProcess;
+use crate::process::{NodeProcess, exit_on_signal_until_started};
 use crate::secret::ClusterSecrets;
-use crate::{Failed, logging, plugin, redis_data};
+use crate::{Failed, logging, plugin, redis_data, takeover};
 
 /// The length of the Raft port's accept queue.
 const RAFT_BACKLOG: u32 = 511;
@@ -96,6 +96,20 @@ fn serve(
         backend: description.name.clone(),
         found: config.bootstrap,
     };
+    let calls = Arc::<Calls>::default();
+    let open_engine = plugin::opener(
+        plugin.clone(),
+        config.backend_options.clone(),
+        calls.clone(),
+    );
+    let check_access =
+        || check_access(&config.directory).map_err(|error| Failed::new(exit::IO, error));
+    // No port is bound yet, so no client or probe can take an importing node for a running one.
+    if config.redis_files {
+        exit_on_signal_until_started()?;
+        check_access()?;
+        takeover::run(config, &birth, &open_engine)?;
+    }
     // A slow resolver then costs its delay once, not for each name.
     for addr in config.join_through.iter().chain([&config.raft_addr]) {
         env.net.prefetch(addr);
@@ -108,7 +122,7 @@ fn serve(
         .http_addr()
         .map(|addr| bind(&resolver, addr, "--http-addr", backlog))
         .transpose()?;
-    check_access(&config.directory).map_err(|error| Failed::new(exit::IO, error))?;
+    check_access()?;
     let mut dir = DataDir::open(&config.directory, &birth, &env.random).map_err(data_dir_failed)?;
     start_saving_addresses();
     kvd::env::probe_disk(config.directory.join("NODE")).map_err(Failed::no_thread)?;
@@ -124,9 +138,7 @@ fn serve(
             config.name
         );
     }
-    let calls = Arc::<Calls>::default();
-    kvd::env::spawn(plugin::watch(description.name.clone(), calls.clone()));
-    let open_engine = plugin::opener(plugin.clone(), config.backend_options.clone(), calls);
+    kvd::env::spawn(plugin::watch(description.name.clone(), calls));
     tracing::info!(
         version = env!("CARGO_PKG_VERSION"),
         pid = std::process::id(),

@@ -8,7 +8,7 @@ use crate::config::InertParameters;
 const IMMUTABLE: &str =
     "cluster-databases daemonize databases loadmodule replicaof sentinel slaveof";
 
-/// A tool that learns or sets one of these goes on to copy that file, which kvd never writes.
+/// A tool that learns or sets one of these goes on to copy that file, which kvd may not write.
 const FILES: &str = "appenddirname appendfilename dbfilename";
 
 /// CONFIG GET does not report these.
@@ -34,7 +34,9 @@ impl InertParameters {
         if is_among(name, IMMUTABLE) {
             return Err("can't set immutable config".to_owned());
         } else if is_among(name, FILES) {
-            return Err("kvd writes none of Redis's files; use `kvd export FILE`".to_owned());
+            return Err(
+                "kvd writes no file under a name from a client; use `kvd export FILE`".to_owned(),
+            );
         } else if let Some(Treatment::MootIf(accepts, reason)) = treatment(name)
             && !accepts(&value)
         {

@@ -5,6 +5,7 @@
 
 mod arguments;
 mod directives;
+mod layout;
 mod live;
 mod reader;
 mod remarks;
@@ -15,8 +16,8 @@ mod translate;
 use std::ffi::OsString;
 
 pub(super) use self::directives::is_directive;
+pub use self::layout::RedisLayout;
 pub(super) use self::reader::{parse, split_line};
-pub use self::translate::RedisFiles;
 pub(super) use self::translate::{Translation, defaults};
 
 /// One line of a redis.conf, or one flag with its values.

@@ -8,8 +8,8 @@ const REMARKS: &[Remark] = &[
     (
         "dbfilename",
         &[],
-        "names a file that kvd never writes, not even for BGSAVE: `kvd export FILE` writes an RDB \
-         file, and BGSAVE writes kvd's own format to `backup-dir`",
+        "names a file that BGSAVE writes only with `redis-files yes`: `kvd export FILE` writes an \
+         RDB file, and BGSAVE writes kvd's own format to `backup-dir`",
     ),
     (
         "save",

@@ -1,11 +1,11 @@
 //! Turns directives into settings and users, one notice about the moot ones, and refusals.
 
 use std::collections::BTreeMap;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use super::directives::{Treatment, similar, takes_several, treatment};
 use super::remarks::remark;
-use super::{Directive, reader};
+use super::{Directive, RedisLayout, reader};
 use crate::config::address::{is_off, join, split};
 use crate::config::setting::Attribute;
 use crate::config::sources::Assignment;
@@ -34,16 +34,6 @@ pub(in crate::config) struct Translation {
     of_modules: Vec<usize>,
     /// What the notice says about settings that mean something else in kvd.
     remarks: BTreeMap<&'static str, &'static str>,
-}
-
-/// Where a Redis with the same configuration keeps its data, relative to its directory.
-#[doc(hidden)]
-#[derive(Debug, Clone)]
-pub struct RedisFiles {
-    /// The names of its files, beginning with the one that it would load.
-    pub names: [PathBuf; 3],
-    /// No directory is configured, so that Redis would use the working directory.
-    pub in_working_directory: bool,
 }
 
 /// Redis's defaults where they differ from kvd's, so that its file gives clients what they had.
@@ -282,24 +272,26 @@ impl Translation {
     }
 
     /// `has_directory` is whether any source names the data directory.
-    pub(in crate::config) fn files(&self, as_redis: bool, has_directory: bool) -> RedisFiles {
-        let name = |directive: &str, default: &str| {
-            let given = self.others.get(directive).map(|(_, given)| &*given.args[0]);
-            PathBuf::from(given.unwrap_or(Path::new(default).as_os_str()))
+    pub(in crate::config) fn layout(&self, as_redis: bool, has_directory: bool) -> RedisLayout {
+        let name = |directive: &str| {
+            let (_, given) = self.others.get(directive)?;
+            Some(PathBuf::from(&given.args[0]))
         };
-        let mut names = [
-            name("appenddirname", "appendonlydir"),
-            name("appendfilename", "appendonly.aof"),
-            name("dbfilename", "dump.rdb"),
-        ];
-        // Without a configuration to go by, an append-only file is likely to be the newer one.
-        if !self.is_on("appendonly").unwrap_or(!as_redis) {
-            names.rotate_right(1);
-        }
-        RedisFiles {
-            names,
+        let default = RedisLayout::default();
+        RedisLayout {
+            aof_dir: name("appenddirname").unwrap_or(default.aof_dir),
+            aof: name("appendfilename").unwrap_or(default.aof),
+            dump: name("dbfilename").unwrap_or(default.dump),
+            append_only: self.is_on("appendonly").or(as_redis.then_some(false)),
+            loads_truncated: self.is_on("aof-load-truncated") != Some(false),
             in_working_directory: !has_directory && (as_redis || !self.others.is_empty()),
         }
+    }
+
+    /// Leaves the directives of [`Self::layout`] out of the notice, for a node that follows them.
+    pub(in crate::config) fn note_layout_in_use(&mut self) {
+        self.others
+            .retain(|name, _| !RedisLayout::DIRECTIVES.contains(&name.as_str()));
     }
 
     fn is_on(&self, name: &str) -> Option<bool> {

@@ -47,6 +47,11 @@ pub(in crate::node) fn offered(settings: &Values, storable: u16) -> u16 {
         .clamp(FIRST_LEVEL, storable)
 }
 
+/// The level that a node with these settings and this engine offers.
+pub(crate) fn offered_level(settings: &Values, engine: &storage::Limits) -> u16 {
+    offered(settings, storable(engine))
+}
+
 /// Raises the cluster's level, and refuses the commands above it.
 #[derive(new)]
 pub(in crate::node) struct Levels {

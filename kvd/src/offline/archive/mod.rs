@@ -13,31 +13,14 @@ use kvd_core::storage::Budget;
 pub use self::find::{CommandName, Filter, Found};
 pub use self::shards::{ShardMoment, Share, divide};
 use super::new_cluster::{bootstrap, placeholder};
-use super::{Error, Reborn, StoppedNode, engine_failed};
+use super::{Error, Reborn, StoppedNode, engine_failed, replay_budget};
 use crate::archive::{Archive, Plan, Point};
 use crate::data_dir::{Birth, DataDir};
-use crate::env::{MemoryLimits, Random};
+use crate::env::Random;
 use crate::node::OpenEngine;
 use crate::progress::Bars;
 use crate::raft::apply::entries::inspect::first_batches;
 use crate::raft::{Entry, snapshot};
-
-/// The most memory for values and unflushed changes during a replay.
-const TABLE_BYTES_MAX: u64 = 512 << 20;
-
-/// Flushes take most of a replay's time, so nearly all of the table is for unflushed changes.
-fn budget() -> Budget {
-    let limits = MemoryLimits::current();
-    let shares = [limits.machine, limits.cgroup].into_iter().flatten();
-    let total = shares
-        .map(|bytes| bytes / 3)
-        .fold(TABLE_BYTES_MAX, u64::min) as usize;
-    Budget {
-        total,
-        cache: total,
-        unflushed: total / 8 * 7,
-    }
-}
 
 /// A state that is being rebuilt in a new data directory.
 pub struct Rebuilt {
@@ -56,7 +39,7 @@ impl Rebuilt {
     ) -> Result<Self, Error> {
         let dir = DataDir::create(path, birth, &Random::from_os())?;
         let state = StoppedNode::open(&dir, open_engine)?;
-        state.store.set_budget(budget());
+        state.store.set_budget(replay_budget());
         Ok(Rebuilt { dir, state, bars })
     }
 
@@ -117,7 +100,7 @@ impl Rebuilt {
 
     /// Flushes the state and frees most of its memory, so that several can be kept.
     pub fn shrink(&self) -> Result<(), Error> {
-        let (store, total) = (&self.state.store, budget().total / 32);
+        let (store, total) = (&self.state.store, replay_budget().total / 32);
         store.sync()?;
         store.tidy();
         store.set_budget(Budget {

@@ -1,4 +1,5 @@
-//! Backups that the node writes itself, on a schedule or for BGSAVE.
+//! Backups that the node writes itself, on a schedule or for BGSAVE. With `redis-files`, each
+//! also replaces the dump.
 
 mod directory;
 
@@ -6,9 +7,11 @@ use std::io;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use kvd_core::command::session::unsupported::save_refusal;
 use kvd_core::lock::Locked as _;
+use kvd_core::rdb::export;
 use kvd_core::resp::Reply;
-use tokio::sync::oneshot;
+use tokio::sync::{Notify, oneshot};
 use tokio::time::{Instant, sleep, timeout};
 
 use self::directory::{BackupDir, BackupFile};
@@ -19,6 +22,7 @@ use super::settings::LiveSettings;
 use crate::env::{self, Env, Lane};
 use crate::metrics::Metrics;
 use crate::raft::NodeId;
+use crate::redis_dir::RedisDir;
 
 /// How often the schedule is checked. Both the interval and the clock may change at any time.
 const POLL: Duration = Duration::from_millis(250);
@@ -63,6 +67,11 @@ impl BackupHistory {
             .as_ref()
             .map_or(self.started_ms, |last| last.time_ms)
             / 1000
+    }
+
+    /// The number of backups that have ended.
+    fn attempts(&self) -> u64 {
+        self.successes + self.failures
     }
 
     fn is_due(&self, interval: Duration, now_ms: u64, has_keys: bool) -> bool {
@@ -114,6 +123,8 @@ pub(crate) struct Backups {
     metrics: Arc<Metrics>,
     env: Env,
     history: Mutex<BackupHistory>,
+    /// Notified when a backup ends.
+    ended: Notify,
     /// The calls on the backup directory.
     calls: Lane,
 }
@@ -130,6 +141,7 @@ impl Backups {
                 started_ms: env.clock.wall_ms(),
                 ..BackupHistory::default()
             }),
+            ended: Notify::new(),
             calls: Lane::new(env.workers.clone(), 1),
             host,
             settings,
@@ -245,17 +257,58 @@ impl Backups {
             let mut backups = this.history.locked();
             backups.finish(outcome);
             this.report(&backups);
+            this.ended.notify_waiters();
         });
         Reply::simple("Background saving started")
     }
 
+    /// SAVE. It waits for a backup that starts after the call, which concurrent callers share.
+    pub(super) async fn save(self: &Arc<Self>) -> Reply {
+        if !self.settings.get().writes_dump() {
+            return save_refusal();
+        }
+        let wanted = {
+            let history = self.history.locked();
+            history.attempts() + 1 + u64::from(history.running_since.is_some())
+        };
+        loop {
+            let ended = self.ended.notified();
+            {
+                let history = self.history.locked();
+                if history.attempts() >= wanted {
+                    return history.failure.as_ref().map_or(Reply::Ok, |(_, error)| {
+                        let reason = error.trim_start_matches("ERR ");
+                        Reply::error(format!("ERR {}", reason.replace(char::is_control, " ")))
+                    });
+                }
+            }
+            if let Some(stall) = self.stall() {
+                return Reply::error(format!("ERR {stall}"));
+            }
+            self.start_backup();
+            drop(timeout(POLL, ended).await);
+        }
+    }
+
+    async fn write_dump(&self) -> io::Result<()> {
+        let dir = RedisDir::new(&self.settings.get())?;
+        let exported = self.host.export(export::Options::default()).await;
+        let (summary, spool) = exported.map_err(refused)?;
+        let replaced = self.calls.run(move || dir.replace_dump(spool)).await;
+        replaced
+            .ok_or(io::ErrorKind::Interrupted)?
+            .map_err(|error| io::Error::other(format!("cannot write the RDB file: {error}")))?;
+        tracing::info!("RDB file saved; {summary}");
+        Ok(())
+    }
+
     /// Also returns whether it has no keys.
     async fn write_backup(&self) -> io::Result<(BackupFile, bool)> {
-        let spooled = self.host.backup(true).await;
-        let (index, spool) = spooled.map_err(|reply| match reply {
-            Reply::Error(text) => io::Error::other(text),
-            other => io::Error::other(format!("{other:?}")),
-        })?;
+        // First, because LASTSAVE after a restart is the time of the newest backup.
+        if self.settings.get().writes_dump() {
+            self.write_dump().await?;
+        }
+        let (index, spool) = self.host.backup(true).await.map_err(refused)?;
         let (dir, keep) = (self.backup_dir(), self.settings.get().backup_keep);
         let now_ms = self.env.clock.wall_ms();
         let store = move || {
@@ -321,6 +374,13 @@ impl Backups {
             ("backup_failures", backups.failures.to_string()),
             ("backup_last_error", one_line(error)),
         ]
+    }
+}
+
+fn refused(reply: Reply) -> io::Error {
+    match reply {
+        Reply::Error(text) => io::Error::other(text),
+        other => io::Error::other(format!("{other:?}")),
     }
 }
 

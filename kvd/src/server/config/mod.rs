@@ -268,9 +268,15 @@ fn parameters(settings: &Values) -> BTreeMap<&'static str, String> {
         ("maxmemory-policy", "noeviction"),
         ("save", ""),
     ];
+    // A tool that learns this name goes on to copy the file.
+    let dump = &settings.redis_layout.dump;
+    let dump = settings
+        .writes_dump()
+        .then(|| ("dbfilename", dump.display().to_string()));
     Setting::all()
         .iter()
         .map(|setting| (setting.name.as_str(), setting.show(settings)))
+        .chain(dump)
         .chain(settings.inert.all())
         .chain(fixed.map(|(name, value)| (name, value.to_owned())))
         .collect()

@@ -80,6 +80,7 @@ pub(super) async fn handle(session: &mut Session, shared: &Shared, action: Actio
     match action {
         Action::Effect(effect) => handle_effect(session, shared, effect).await,
         Action::BackgroundSave => operations.backups.start_backup(),
+        Action::Save => operations.backups.save().await,
         Action::Sentinel(request) => {
             sentinel::sentinel(
                 session,
@@ -125,7 +126,9 @@ pub(super) async fn handle(session: &mut Session, shared: &Shared, action: Actio
         Action::SetSlot(slot, form) => shards::set_slot(host, routing, slot, form).await,
         Action::ResetTime => host.administer(Admin::ResetTime).await,
         // See `prepare` and `connection::execute::local`.
-        Action::Select(_) | Action::Sync | Action::ConstantReply => internal(),
+        Action::Select(_) | Action::Sync | Action::SaveAndShutdown(_) | Action::ConstantReply => {
+            internal()
+        }
     }
 }
 

@@ -10,6 +10,7 @@ use super::apply;
 use crate::command::Failure;
 use crate::keyspace::{DATABASES, Db, KEY_BYTES_MAX, Limits, Txn, View};
 use crate::rdb::export;
+use crate::search;
 use crate::storage::{Engine, Mark, Store};
 
 /// Values may be as long as in Redis. No keyspace can look up a longer key.
@@ -61,6 +62,14 @@ impl Scratch {
             }
             Ok(())
         })
+    }
+
+    /// Whether there is a search index, which no export has.
+    pub fn has_indexes(&self) -> io::Result<bool> {
+        let base = self.store.read().map_err(io::Error::other)?;
+        let view = View::new(&base, 0, 0).map_err(io::Error::other)?;
+        let indexes = search::recipes(&view).map_err(io::Error::other)?;
+        Ok(!indexes.is_empty())
     }
 
     /// Writes everything as an RDB file, expired keys too.

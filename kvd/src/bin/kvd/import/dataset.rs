@@ -25,6 +25,10 @@ pub(super) trait Sink {
     fn misfit(&mut self, misfit: Misfit) -> Result<()>;
     /// Reports something that the user should know about the source.
     fn note(&mut self, _text: String) {}
+    /// Reports a part of the source, other than a key or a library, that is not imported.
+    fn omit(&mut self, text: String) {
+        self.note(text);
+    }
     /// The cluster's time.
     fn now_ms(&self) -> u64;
 }
@@ -62,7 +66,7 @@ impl Dataset {
                 let count = files.len();
                 for (n, file) in files.iter_mut().enumerate() {
                     merge.next_file(file.to_string(), n + 1 == count);
-                    file.read(import, label, limits, &mut merge)?;
+                    file.read(&import.file_options(), label, limits, &mut merge)?;
                     if count == 1 && file.is_sharded {
                         merge.note(format!(
                             "{file} is from one node of a Redis Cluster; to import all shards, name \

@@ -144,6 +144,11 @@ impl Sink for Loader<'_> {
         self.summary.note(text);
     }
 
+    fn omit(&mut self, text: String) {
+        self.summary.omission.get_or_insert(text.clone());
+        self.note(text);
+    }
+
     fn now_ms(&self) -> u64 {
         self.destination.now_ms()
     }

@@ -26,6 +26,7 @@ mod summary;
 mod target;
 mod translate;
 mod verify;
+mod whole;
 
 use std::fmt;
 use std::path::PathBuf;
@@ -37,12 +38,14 @@ use kvd::env::stopwatch;
 pub(crate) use self::cli::{ImportFlags, run};
 pub(crate) use self::control::{abort, cut_over, status};
 use self::dataset::Dataset;
+use self::file::FileOptions;
 use self::load::{Destination as _, Loader};
 use self::sessions::Sessions;
 use self::shards::Targets;
 use self::skip::Skipped;
 pub(crate) use self::spool_dir::spool_dir;
 use self::target::{Status, Target};
+pub(crate) use self::whole::import_whole;
 use crate::client::{Endpoint, pause};
 use crate::{Failed, Result};
 
@@ -124,6 +127,15 @@ impl Import {
         match self.verify {
             true => self.compare(&sessions.all[0].target, &mut dataset),
             false => Ok(()),
+        }
+    }
+
+    fn file_options(&self) -> FileOptions {
+        FileOptions {
+            spool_dir: self.spool_dir.clone(),
+            allow_aof_base: self.allow_aof_base,
+            allow_torn_tail: true,
+            say: self.say,
         }
     }
 

@@ -49,6 +49,11 @@ impl Batch {
         self.records.command(db, now_ms, args);
     }
 
+    /// The records as arguments of a step, none of which may exceed the limit on values.
+    pub(super) fn arguments(&self, limits: Limits) -> impl Iterator<Item = &[u8]> {
+        self.records.bytes.chunks(limits.value_bytes_max as usize)
+    }
+
     /// Moves the records of `other` to the end.
     pub(super) fn append(&mut self, other: &mut Batch) {
         self.records.bytes.append(&mut other.records.bytes);
@@ -207,11 +212,7 @@ impl Session {
         let words = ["IMPORT", name, &self.token, &sequence]
             .into_iter()
             .chain(position);
-        // No argument may exceed the limit on values.
-        let records = batch
-            .records
-            .bytes
-            .chunks(self.target.limits.value_bytes_max as usize);
+        let records = batch.arguments(self.target.limits);
         self.target
             .cluster
             .send(&Vec::from_iter(words.map(str::as_bytes).chain(records)));

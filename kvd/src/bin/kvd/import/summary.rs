@@ -20,6 +20,8 @@ pub(super) struct Summary {
     pub(super) libraries: usize,
     pub(super) indexes: usize,
     pub(super) notes: BTreeSet<String>,
+    /// The first note about something that is left out.
+    pub(super) omission: Option<String>,
 }
 
 impl Summary {
@@ -27,6 +29,10 @@ impl Summary {
         *self.kinds.entry(kind.name()).or_default() += 1;
         self.databases.insert(key.db);
         self.expiring += u64::from(key.expires_at_ms.is_some());
+    }
+
+    pub(super) fn keys(&self) -> u64 {
+        self.kinds.values().sum()
     }
 
     pub(super) fn note(&mut self, text: String) {
@@ -38,12 +44,7 @@ impl Summary {
 
 impl fmt::Display for Summary {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        writeln!(
-            f,
-            "  keys: {} ({} with a TTL)",
-            self.kinds.values().sum::<u64>(),
-            self.expiring
-        )?;
+        writeln!(f, "  keys: {} ({} with a TTL)", self.keys(), self.expiring)?;
         for (kind, keys) in &self.kinds {
             writeln!(f, "    {kind}: {keys}")?;
         }

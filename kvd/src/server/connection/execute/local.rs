@@ -197,6 +197,14 @@ async fn dispatch(
             output.set_mode(mode);
             (mode == ReplyMode::On).then_some(Reply::Ok)
         }
+        Action::SaveAndShutdown(shutdown) => {
+            let writes_dump = shared.settings.get().writes_dump();
+            if writes_dump && shared.operations.backups.save().await.is_error() && !shutdown.force {
+                return Some(Reply::error("ERR Errors trying to SHUTDOWN. Check logs."));
+            }
+            let action = Action::Effect(Effect::Shutdown(shutdown));
+            Box::pin(dispatch(shared, session, output, action)).await
+        }
         Action::Effect(Effect::Shutdown(ref shutdown)) if !shutdown.abort => {
             handle(session, shared, action).await;
             session.close();

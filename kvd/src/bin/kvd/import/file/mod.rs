@@ -21,7 +21,19 @@ pub(super) use self::rdb::{Form, read_rdb};
 use self::rdb::{Mark, aof_mark};
 use self::replay::{Replay, Replayed};
 use super::dataset::Sink;
-use super::{Failed, Import, Result};
+use super::{Failed, Result};
+
+/// How files are read.
+pub(super) struct FileOptions {
+    /// Where an AOF is replayed, if the user has chosen.
+    pub(super) spool_dir: Option<PathBuf>,
+    /// A file may be the base of an append-only file, which lacks the later writes.
+    pub(super) allow_aof_base: bool,
+    /// The last file of an AOF may end inside a write.
+    pub(super) allow_torn_tail: bool,
+    /// Prints a line.
+    pub(super) say: fn(&str),
+}
 
 pub(super) struct FileSource {
     /// The manifest, or the only file.
@@ -74,7 +86,7 @@ impl FileSource {
     /// `label` describes the work on the progress bar.
     pub(super) fn read(
         &mut self,
-        import: &Import,
+        options: &FileOptions,
         label: &str,
         limits: Limits,
         sink: &mut dyn Sink,
@@ -89,8 +101,8 @@ impl FileSource {
         }
         if self.replayed.is_none() {
             self.replayed = match self.parts[0].0 == self.path {
-                true => self.read_single(import, label, limits, sink)?,
-                false => Some(self.replay_parts(import, sink.now_ms())?),
+                true => self.read_single(options, label, limits, sink)?,
+                false => Some(self.replay_parts(options, sink.now_ms())?),
             };
         }
         if let Some(replayed) = &self.replayed {
@@ -98,6 +110,9 @@ impl FileSource {
                 .notes
                 .iter()
                 .for_each(|note| sink.note(note.clone()));
+            if let Some(omission) = &replayed.omission {
+                sink.omit(omission.clone());
+            }
             (replayed.misfits.iter()).try_for_each(|misfit| sink.misfit(misfit.clone()))?;
             let file = &mut start(name, &replayed.file, label)?.reader;
             read_rdb((name, file), Form::Replayed, limits, sink)?;
@@ -105,8 +120,8 @@ impl FileSource {
         Ok(())
     }
 
-    fn replay_parts(&mut self, import: &Import, now_ms: u64) -> Result<Replayed> {
-        let mut replay = Replay::new(import, now_ms)?;
+    fn replay_parts(&mut self, options: &FileOptions, now_ms: u64) -> Result<Replayed> {
+        let mut replay = Replay::new(options, now_ms)?;
         for (n, (path, file)) in self.parts.iter().enumerate() {
             let name = &path.display().to_string();
             replay.file(
@@ -122,7 +137,7 @@ impl FileSource {
     /// Reads an RDB file into the sink, or replays an AOF.
     fn read_single(
         &mut self,
-        import: &Import,
+        options: &FileOptions,
         label: &str,
         limits: Limits,
         sink: &mut dyn Sink,
@@ -130,7 +145,7 @@ impl FileSource {
         let (name, file) = (&self.to_string(), &self.parts[0].1);
         let part = manifest::role(&self.path);
         if let Some((role, dir)) = part {
-            accept_part(import, name, role, dir, sink)?;
+            accept_part(options, name, role, dir, sink)?;
         }
         let mut input = start(name, file, label)?;
         let mark = aof_mark(&input.head).filter(|_| part.is_none());
@@ -142,10 +157,10 @@ impl FileSource {
             self.is_sharded = read_rdb(file, Form::Whole, limits, sink)?.is_sharded;
             return Ok(None);
         }
-        let (has_preamble, mut replay) = (input.is_rdb(), Replay::new(import, sink.now_ms())?);
+        let (has_preamble, mut replay) = (input.is_rdb(), Replay::new(options, sink.now_ms())?);
         replay.file(name, input, true)?;
         if replay.commands == 0 && mark == Some(Mark::Base) {
-            accept_part(import, name, Role::Base, None, sink)?;
+            accept_part(options, name, Role::Base, None, sink)?;
         }
         if replay.commands == 0 && !has_preamble {
             return Err(
@@ -175,7 +190,7 @@ fn ends_line(file: &File) -> bool {
 
 /// Refuses one file of an AOF of several, unless it is the base and the user wants only that.
 fn accept_part(
-    import: &Import,
+    options: &FileOptions,
     name: &str,
     role: Role,
     dir: Option<&Path>,
@@ -187,7 +202,7 @@ fn accept_part(
         None => "import the whole directory with its manifest, usually appendonlydir".into(),
     };
     match role {
-        Role::Base if import.allow_aof_base => {
+        Role::Base if options.allow_aof_base => {
             sink.note(BASE.into());
             Ok(())
         }

@@ -72,12 +72,14 @@ pub(in crate::import) fn read_rdb(
                 facts.keeps_empty_documents = keeps_empty_documents(&value);
             }
             Ok(Record::Field(name, _)) => facts.is_sharded |= CLUSTER_FIELDS.contains(&&name[..]),
-            Ok(Record::ModuleData(module)) => match module.as_str() {
+            Ok(Record::ModuleData(module)) if module.is_empty => {}
+            Ok(Record::ModuleData(module)) => match module.name.as_str() {
                 // It holds nothing that documents need.
                 "ReJSON-RL" => {}
-                "ft_index0" | "scdtype00" => sink.note(indexes::LEFT_OUT.into()),
-                _ => sink.note(format!(
-                    "the global data of the module type {module} is left out"
+                "ft_index0" | "scdtype00" => sink.omit(indexes::LEFT_OUT.into()),
+                _ => sink.omit(format!(
+                    "the global data of the module type {} is left out",
+                    module.name
                 )),
             },
             Ok(Record::End { has_checksum }) => {

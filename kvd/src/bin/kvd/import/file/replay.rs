@@ -13,6 +13,7 @@ use kvd_core::keyspace::Limits;
 use kvd_core::level::FEATURE_LEVEL;
 use kvd_core::storage::PluginEngine;
 
+use super::FileOptions;
 use super::aof::{AofReader, Command, Stop};
 use super::input::Input;
 use super::rdb::{Form, read_rdb};
@@ -21,16 +22,16 @@ use crate::client::{SlotSet, text};
 use crate::import::load::{Destination, Loader};
 use crate::import::session::{Batch, DERIVING_WEIGHT};
 use crate::import::skip::{Misfit, Skipped};
-use crate::import::spool_dir::spool_failed;
+use crate::import::spool_dir::{spool_dir, spool_failed};
 use crate::import::translate::Translator;
-use crate::import::{Failed, Import, Result, indexes};
+use crate::import::{Failed, Result, indexes};
 use crate::plugin::built_in;
 
 const REPAIR: &str =
     "redis-check-aof --fix cuts a copy of the file there, which loses all later writes";
 
 pub(super) struct Replay<'a> {
-    import: &'a Import,
+    options: &'a FileOptions,
     dir: PathBuf,
     keyspace: Keyspace,
     batch: Batch,
@@ -38,8 +39,8 @@ pub(super) struct Replay<'a> {
     /// The libraries and commands that do not fit. Keys count only if they last until the end.
     misfits: Vec<Misfit>,
     notes: Vec<String>,
+    omission: Option<String>,
     has_relative_ttls: bool,
-    has_indexes: bool,
     keeps_empty_documents: bool,
     pub(super) is_sharded: bool,
     /// The number of whole commands so far.
@@ -53,6 +54,8 @@ pub(super) struct Replayed {
     /// What that lacks.
     pub(super) misfits: Vec<Misfit>,
     pub(super) notes: Vec<String>,
+    /// See [`Sink::omit`](crate::import::dataset::Sink::omit).
+    pub(super) omission: Option<String>,
 }
 
 struct Keyspace {
@@ -62,23 +65,23 @@ struct Keyspace {
 
 impl<'a> Replay<'a> {
     /// Relative TTLs start at `now_ms`.
-    pub(super) fn new(import: &'a Import, now_ms: u64) -> Result<Self> {
-        let dir = import.spool_dir()?;
+    pub(super) fn new(options: &'a FileOptions, now_ms: u64) -> Result<Self> {
+        let dir = spool_dir(options.spool_dir.as_deref())?;
         // The engine keeps its file open, so the directory goes at once, and a kill leaves nothing.
         let temp = tempfile::tempdir_in(&dir).map_err(spool_failed)?;
         let plugin = built_in::plugin();
         let engine = PluginEngine::open(&plugin, temp.path(), &[], stopwatch, Arc::default());
         let scratch = Scratch::new(Arc::new(engine.map_err(spool_failed)?));
         Ok(Replay {
-            import,
+            options,
             dir,
             keyspace: Keyspace { scratch, now_ms },
             batch: Batch::default(),
             skipped: Skipped::default(),
             misfits: Vec::new(),
             notes: Vec::new(),
+            omission: None,
             has_relative_ttls: false,
-            has_indexes: false,
             keeps_empty_documents: false,
             is_sharded: false,
             commands: 0,
@@ -112,7 +115,12 @@ impl<'a> Replay<'a> {
         if !is_last {
             return Err(Failed::refused(problem + ", but other files follow it"));
         }
-        (self.import.say)(&format!("warning: {problem}; this torn tail is left out"));
+        if !self.options.allow_torn_tail {
+            return Err(
+                Failed::refused(problem).hint("`aof-load-truncated yes` leaves that tail out")
+            );
+        }
+        (self.options.say)(&format!("warning: {problem}; this torn tail is left out"));
         Ok(())
     }
 
@@ -129,13 +137,14 @@ impl<'a> Replay<'a> {
                 "{name} has relative TTLs, which count from now, as when Redis loads it"
             ));
         }
-        if self.has_indexes {
-            self.notes.push(indexes::LEFT_OUT.into());
+        if self.keyspace.scratch.has_indexes().map_err(spool_failed)? {
+            self.omission = Some(indexes::LEFT_OUT.into());
         }
         Ok(Replayed {
             file,
             misfits: self.misfits,
             notes: self.notes,
+            omission: self.omission,
         })
     }
 
@@ -153,6 +162,7 @@ impl<'a> Replay<'a> {
         let (definitions, summary) = loader.finish()?;
         self.batch = definitions;
         self.notes.extend(summary.notes);
+        self.omission = summary.omission;
         self.is_sharded |= facts.is_sharded;
         self.keeps_empty_documents = facts.keeps_empty_documents;
         Ok(facts.bytes)
@@ -212,14 +222,14 @@ impl<'a> Replay<'a> {
                 .try_for_each(|slot| self.keyspace.scratch.clear_slot(slot).map_err(failed));
         }
         let verb = args[0].to_ascii_uppercase();
-        match verb.strip_prefix(b"_").unwrap_or(&verb) {
-            // It is replayed only because a drop with DD deletes its documents.
-            b"FT.CREATE" | b"FT._CREATEIFNX" => self.has_indexes = true,
-            // These change no key, and would fail for an index of the preamble.
-            verb if verb.starts_with(b"FT.") && changes_only_definition(&verb[3..]) => {
-                return Ok(());
-            }
-            _ => {}
+        let verb = verb.strip_prefix(b"_").unwrap_or(&verb);
+        // These change no key, and would fail for an index of the preamble. FT.CREATE is replayed,
+        // because a drop with DD deletes the index's documents.
+        if verb
+            .strip_prefix(b"FT.")
+            .is_some_and(changes_only_definition)
+        {
+            return Ok(());
         }
         let place = || format!("{name}: offset {offset}");
         self.has_relative_ttls |= has_relative_ttl(&args);
