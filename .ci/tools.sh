@@ -11,7 +11,7 @@ install_debian_packages() {
     for pair in make:make shellcheck:shellcheck redis-server:redis-server \
         redis-benchmark:redis-tools etcd:etcd-server node:nodejs npm:npm sidekiq:ruby-sidekiq \
         rubocop:rubocop luacheck:lua-check chromium:chromium openssl:openssl \
-        prometheus:prometheus; do
+        prometheus:prometheus ip:iproute2; do
         command -v "${pair%:*}" >/dev/null || missing+=("${pair#*:}")
     done
     python3 -c 'import ensurepip, venv' 2>/dev/null || missing+=(python3-venv)

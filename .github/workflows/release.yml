@@ -81,11 +81,20 @@ jobs:
           timeout 60 bash -c 'until redis-cli SET a 42 | grep -qx OK; do sleep 1; done'
           docker restart kvd
           timeout 60 bash -c 'until redis-cli GET a | grep -qx 42; do sleep 1; done'
-      - name: Save the image for docker load
+      - run: docker build -f deploy/docker/Dockerfile --target redis -t kvd:redis .
+      - name: The second image takes over the volume of Redis's
+        run: |
+          docker run --detach --name old --volume redis:/data redis:7 --appendonly yes
+          timeout 60 bash -c 'until docker exec old redis-cli SET a 42 | grep -qx OK; do sleep 1; done'
+          docker stop old
+          docker run --detach --name new --volume redis:/data kvd:redis --appendonly yes
+          timeout 60 bash -c 'until docker exec new redis-cli GET a | grep -qx 42; do sleep 1; done'
+      - name: Save the images for docker load
         run: |
           name=$(docker run --rm kvd --version | tr ' ' -)
           docker tag kvd "kvd:${name#kvd-}"
-          docker save "kvd:${name#kvd-}" | gzip >"$name-image.tar.gz"
+          docker tag kvd:redis "kvd:${name#kvd-}-redis"
+          docker save "kvd:${name#kvd-}" "kvd:${name#kvd-}-redis" | gzip >"$name-image.tar.gz"
         shell: bash
       - uses: actions/upload-artifact@v4
         with:

@@ -13,15 +13,20 @@ mod benchmark;
 mod certificates;
 mod compare;
 mod defaults;
+#[path = "../tests/dialogue.rs"]
+mod dialogue;
 mod export;
 mod failover;
 mod grammar;
 mod helm;
+mod image;
 mod import;
 mod manual;
 mod monitoring;
 mod once;
 mod outages;
+#[path = "../tests/preload.rs"]
+mod preload;
 mod programs;
 #[path = "../tests/cluster/hazards/proxied.rs"]
 #[expect(dead_code, reason = "the process tests use the rest")]

@@ -326,6 +326,8 @@ fn follow(blocks: Vec<Block>, languages: &[&str]) {
             "sh" => reader.run(&block),
             "console" => reader.talk(&block),
             "toml" | "rust" => reader.save(&block),
+            // It changes a Compose file; see `image`.
+            "diff" => {}
             other => panic!("line {}: nobody runs '{other}' blocks", block.line),
         }
         done.push(block.language);

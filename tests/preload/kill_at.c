@@ -1,9 +1,10 @@
 /*
- * Kills the process with SIGKILL at a chosen step of a snapshot's installation.
+ * Kills the process with SIGKILL at a chosen step of a snapshot's installation, or of its whole run.
  *
  *   KVD_KILL_DIR   the directory whose files are watched
  *   KVD_KILL_TRACE a file that gets one line for each step, before the step is taken
  *   KVD_KILL_AT    the number of the step before which the process is killed; absent: none
+ *   KVD_KILL_FROM_START  if set, steps count from the start of the process, and writes are none
  *
  * A step is a write, truncation, sync, rename or removal under the directory, except in the Raft
  * log, which is written concurrently. Step 0 is the rename that completes a received snapshot's
@@ -20,6 +21,12 @@
 
 static pthread_mutex_t lock = PTHREAD_MUTEX_INITIALIZER;
 static long steps = -1;
+
+__attribute__((constructor)) static void begin(void)
+{
+    if (getenv("KVD_KILL_FROM_START"))
+        steps = 0;
+}
 
 static int counts(const char *path)
 {
@@ -56,6 +63,8 @@ static void step(const char *name, const char *path, int begins)
 static void step_of(const char *name, int fd)
 {
     char path[4096];
+    if (strcmp(name, "write") == 0 && getenv("KVD_KILL_FROM_START"))
+        return;
     if (steps >= 0 && open_under("KVD_KILL_DIR", fd, path, sizeof path) && counts(path))
         step(name, path, 0);
 }

@@ -18,6 +18,12 @@ fn deploy(file: &str) -> String {
     fs::read_to_string(repository().join("deploy").join(file)).unwrap()
 }
 
+/// The Dockerfile's last stage. `tests/interop/image` runs the other target.
+fn default_image() -> String {
+    let file = deploy("docker/Dockerfile");
+    file.rsplit("\nFROM ").next().unwrap().to_owned()
+}
+
 /// The rest of each line that starts with `key`, after its indentation.
 fn values<'a>(file: &'a str, key: &'a str) -> impl Iterator<Item = &'a str> {
     let lines = file.lines().map(str::trim_start);
@@ -40,7 +46,7 @@ struct Host {
 
 impl Host {
     fn new() -> Self {
-        let image = deploy("docker/Dockerfile");
+        let image = default_image();
         assert_eq!(
             Vec::from_iter(values(&image, "ENTRYPOINT ").map(list)),
             [["kvd"]]
@@ -102,7 +108,7 @@ impl Host {
         for (name, value) in &self.variables {
             command.env(name, self.localize(n, value));
         }
-        let image = deploy("docker/Dockerfile");
+        let image = default_image();
         command.current_dir(self.localize(n, values(&image, "WORKDIR ").last().unwrap()));
         command
     }
