@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use kvd::exit;
 use kvd::resp::Reply;
-use kvd_tests::{Node, done, free_bytes, kvd, refused, shared, text, until};
+use kvd_tests::{Node, assert_error, done, free_bytes, kvd, refused, shared, text, until};
 
 fn start(root: &Path, name: &str, flags: &[&str]) -> Node {
     let mut node = Node::new(root, name, "redb").with(flags);
@@ -51,6 +51,18 @@ fn bgsave_writes_a_backup_that_a_restart_remembers() {
     assert_eq!(node.client().call(&["LASTSAVE"]), Reply::Int(saved as i64));
     assert_eq!(node.info("backup_last_file").unwrap(), text(&backup));
     assert_eq!(node.info_number("rdb_saves"), 0);
+}
+
+#[test]
+fn without_redis_files_save_is_refused_and_no_dump_is_written() {
+    let _shared = shared();
+    let temp = tempfile::tempdir().unwrap();
+    let node = start(temp.path(), "node", &[]);
+    assert_error(node.client().call(&["SAVE"]), "SAVE is not supported");
+    bgsave(&node);
+    assert!(!node.dir.join("dump.rdb").exists());
+    let name = node.client().call(&["CONFIG", "GET", "dbfilename"]);
+    assert_eq!(name, Reply::Array(Vec::new()));
 }
 
 #[test]
