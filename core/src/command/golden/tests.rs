@@ -31,6 +31,12 @@ fn prepared(args: &[&[u8]]) -> Result<&'static Spec, Reply> {
     match command::action(spec, args) {
         None => Ok(spec),
         Some(Action::BackgroundSave) => Err(Reply::simple("background save")),
+        // By default a node writes no dump.
+        Some(Action::Save) => Err(command::session::unsupported::save_refusal()),
+        Some(Action::SaveAndShutdown(shutdown)) => {
+            let effect = Effect::Shutdown(shutdown);
+            Err(Reply::simple(format!("effect {effect:?}")))
+        }
         Some(Action::Sentinel(request)) => Err(Reply::simple(format!("sentinel {request:?}"))),
         Some(Action::ConfigureSync(_) | Action::NoEvict(_) | Action::NoTouch(_)) => Err(Reply::Ok),
         Some(Action::Art) => Err(command::session::server::art(crate::level::Redis::NEWEST)),

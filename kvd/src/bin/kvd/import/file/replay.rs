@@ -41,6 +41,7 @@ pub(super) struct Replay<'a> {
     notes: Vec<String>,
     omission: Option<String>,
     has_relative_ttls: bool,
+    has_created_index: bool,
     keeps_empty_documents: bool,
     pub(super) is_sharded: bool,
     /// The number of whole commands so far.
@@ -82,6 +83,7 @@ impl<'a> Replay<'a> {
             notes: Vec::new(),
             omission: None,
             has_relative_ttls: false,
+            has_created_index: false,
             keeps_empty_documents: false,
             is_sharded: false,
             commands: 0,
@@ -139,6 +141,9 @@ impl<'a> Replay<'a> {
         }
         if self.keyspace.scratch.has_indexes().map_err(spool_failed)? {
             self.omission = Some(indexes::LEFT_OUT.into());
+        } else if self.has_created_index {
+            // The index was dropped again, so the result is whole.
+            self.notes.push(indexes::LEFT_OUT.into());
         }
         Ok(Replayed {
             file,
@@ -223,13 +228,12 @@ impl<'a> Replay<'a> {
         }
         let verb = args[0].to_ascii_uppercase();
         let verb = verb.strip_prefix(b"_").unwrap_or(&verb);
-        // These change no key, and would fail for an index of the preamble. FT.CREATE is replayed,
-        // because a drop with DD deletes the index's documents.
-        if verb
-            .strip_prefix(b"FT.")
-            .is_some_and(changes_only_definition)
-        {
-            return Ok(());
+        match verb.strip_prefix(b"FT.") {
+            // It is replayed only because a drop with DD deletes its documents.
+            Some(b"CREATE" | b"_CREATEIFNX") => self.has_created_index = true,
+            // These change no key, and would fail for an index of the preamble.
+            Some(verb) if changes_only_definition(verb) => return Ok(()),
+            _ => {}
         }
         let place = || format!("{name}: offset {offset}");
         self.has_relative_ttls |= has_relative_ttl(&args);
