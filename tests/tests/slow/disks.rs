@@ -234,10 +234,14 @@ fn engine_hangs(kind: &str, places: &[usize], call: &str) {
         // More than any cache holds.
         succeed(last, &["SET", "cold", &"x".repeat(4 << 20)]);
         assert_equal_replicas(&nodes);
-        until("the engines have it", || {
-            nodes
-                .iter()
-                .all(|node| node.info_number("backend_durable_behind") == 0)
+        // A value stays in the table for a moment after it has become durable.
+        let is_only_on_disk = |node: &Node| {
+            node.info_number("backend_durable_behind") == 0
+                && node.info_number("backend_checkpointing") == 0
+                && node.info_number("backend_table_bytes") < 1 << 20
+        };
+        until("only the engines have it", || {
+            nodes.iter().all(is_only_on_disk)
         });
     }
     for node in &hung {
