@@ -2,9 +2,10 @@
 //!
 //! Within 15 s, writes must reach half the rate that they have with that member dead, and the status
 //! must name the member. If all members are equally degraded, leadership must not circle. If the
-//! followers apply slowly, their lag must stay bounded. A leader that loses a tenth of its packets
-//! must be named and replaced.
+//! followers apply slowly, their lag must settle and stay low, however quick the writers are. A leader
+//! that loses a tenth of its packets must be named and replaced.
 
+use std::collections::VecDeque;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -30,6 +31,21 @@ const PAUSE_MAX: Duration = Duration::from_secs(5);
 const WRITERS: usize = 4;
 const THINK_TIME: Duration = Duration::from_millis(80);
 const VALUE_BYTES: usize = 2000;
+
+/// Such a writer brings many times the entries that a slow follower applies.
+const EAGER_THINK_TIME: Duration = Duration::from_millis(1);
+
+/// The followers get this time for the entries that such a writer brought before it was paced.
+const SETTLING_TIME: Duration = Duration::from_secs(30);
+
+/// From then on, a majority must be within this time of the leader in nine samples of ten.
+const USUAL_LAG_MAX: Duration = Duration::from_secs(2);
+
+/// No sample may reach the lag at which a member counts as behind.
+const BEHIND: Duration = Duration::from_secs(5);
+
+/// Pacing must end within this time after the followers have become quick.
+const PACING_END_TIME: Duration = Duration::from_secs(12);
 
 /// The kinds that [`Degradation::random`] knows. Members can share the first four and still serve.
 const KINDS: u64 = 10;
@@ -102,10 +118,14 @@ struct Writers {
 
 impl Writers {
     fn through(members: &[usize], wires: &Arc<Wires>) -> Self {
+        Self::with_think_time(THINK_TIME, members, wires)
+    }
+
+    fn with_think_time(think_time: Duration, members: &[usize], wires: &Arc<Wires>) -> Self {
         let times = Arc::new(Mutex::new(vec![Instant::now()]));
         let mut tasks = JoinSet::new();
         for n in members.iter().cycle().take(WRITERS) {
-            tasks.spawn(write(wires.at(ADMIN), *n, times.clone()));
+            tasks.spawn(write(wires.at(ADMIN), *n, think_time, times.clone()));
         }
         Writers {
             times,
@@ -129,13 +149,13 @@ impl Writers {
     }
 }
 
-async fn write(net: Arc<dyn Net>, n: usize, times: Arc<Mutex<Vec<Instant>>>) {
+async fn write(net: Arc<dyn Net>, n: usize, think_time: Duration, times: Arc<Mutex<Vec<Instant>>>) {
     let value = "x".repeat(VALUE_BYTES);
     loop {
         if let Some(mut client) = Client::connect(&net, &client_addr(n)).await {
             while client.call(&["SET", "key", &value]).await == Some(Reply::Ok) {
                 times.lock().unwrap().push(Instant::now());
-                sleep(THINK_TIME).await;
+                sleep(think_time).await;
             }
         }
         sleep(THINK_TIME).await;
@@ -180,10 +200,11 @@ pub(crate) async fn run(seed: u64) -> Result<String, String> {
         Degradation::Inbound(LIGHT_LOSS)
     };
     violations.extend(experiment.replace_lossy_leader(loss).await.err());
+    violations.extend(experiment.outrun_followers().await.err());
     if !violations.is_empty() {
         return Err(violations.join("\n"));
     }
-    Ok(format!("seed={seed} faults={}", cases.len() + 3))
+    Ok(format!("seed={seed} faults={}", cases.len() + 4))
 }
 
 impl Experiment {
@@ -301,6 +322,52 @@ impl Experiment {
             checks,
         )
         .await
+    }
+
+    /// Followers that catch up for a moment must not fall far behind again, while writes get at
+    /// least half their speed. Once they are quick, pacing must end.
+    async fn outrun_followers(&mut self) -> Result<(), String> {
+        let leader = self.recover().await?;
+        let followers = self.others(leader);
+        let _writers = Writers::with_think_time(EAGER_THINK_TIME, &[leader], &self.world.wires);
+        let applied = |n| self.world.node(n).map_or(0, |node| node.status().applied);
+        let measure = async {
+            sleep(SETTLING_TIME).await;
+            let first = applied(leader);
+            let mut indexes = VecDeque::new();
+            let mut lags = Vec::new();
+            let began = Instant::now();
+            while began.elapsed() < 2 * SETTLING_TIME {
+                indexes.push_back((applied(leader), Instant::now()));
+                sleep(Duration::from_millis(100)).await;
+                indexes.retain(|(index, _)| {
+                    followers.iter().filter(|n| applied(**n) >= *index).count() < self.voters / 2
+                });
+                let oldest = indexes.front();
+                lags.push(oldest.map_or(Duration::ZERO, |(_, at)| at.elapsed()));
+            }
+            let spacing = began.elapsed() / (applied(leader) - first).max(1) as u32;
+            (lags, spacing)
+        };
+        let apply_time = Duration::from_millis(80);
+        let degradation = Degradation::SlowApply(apply_time);
+        let (mut lags, spacing) = self.during(degradation, &followers, measure).await;
+        lags.sort();
+        let (usual, worst) = (lags[lags.len() * 9 / 10], lags[lags.len() - 1]);
+        let outcome = format!(
+            "entries are {spacing:?} apart; the lag is usually within {usual:?}, and at most {worst:?}"
+        );
+        say!("{outcome}");
+        if usual > USUAL_LAG_MAX || worst >= BEHIND || spacing > 2 * apply_time {
+            return Err(outcome);
+        }
+        self.world.heal();
+        sleep(PACING_END_TIME).await;
+        let info = self.world.node(leader).expect("it runs").raft_info();
+        match info.iter().find(|(name, _)| name == "raft_pacing_seconds") {
+            Some((_, seconds)) if seconds == "0.000" => Ok(()),
+            other => Err(format!("the followers are quick, but pacing is {other:?}")),
+        }
     }
 
     /// Runs `work` while the `victims` are degraded.

@@ -39,7 +39,7 @@ const FIELDS: Table = &[
     ("kvd_raft_commit_index", "raft_commit_index", "Last entry known to be committed"),
     ("kvd_raft_applied_index", "raft_applied_index", "Last entry applied"),
     ("kvd_raft_lag_seconds", "raft_lag_seconds", "Time since another member applied the first entry that this node has not"),
-    ("kvd_raft_pacing_seconds", "raft_pacing_seconds", "Least time between entries while a majority lags; 0 if none does"),
+    ("kvd_raft_pacing_seconds", "raft_pacing_seconds", "Least time between entries while writes are paced for lagging followers; otherwise 0"),
     ("kvd_raft_fault", "raft_fault", "Whether this node is hung, cut off, behind or much slower than the others"),
     ("kvd_raft_proposals_total", "raft_proposed_entries", "Entries proposed as the leader"),
     ("kvd_raft_has_lease", "raft_has_lease", "Whether this node reads under a lease"),

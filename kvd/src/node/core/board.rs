@@ -9,8 +9,8 @@ use kvd_core::lock::Locked as _;
 use tokio::time::Instant;
 
 use super::timeline::Timeline;
-use crate::node::judge::Verdict;
 use crate::node::judge::report::{Fitness, MemberProgress};
+use crate::node::judge::{SpacingFloor, Verdict};
 use crate::raft::NodeId;
 
 /// The ages of the milestones that a member reports, in seconds.
@@ -22,7 +22,7 @@ const SPEED_TIME: Duration = Duration::from_millis(400);
 #[derive(Default)]
 pub(in crate::node) struct ProgressBoard {
     state: Mutex<BoardState>,
-    /// The verdict's spacing, which the proposer reads for each entry.
+    /// The verdict's spacing, raised to its floor. The proposer reads it for each entry.
     spacing_us: AtomicU64,
     uncommitted: Arc<UncommittedEntries>,
 }
@@ -38,6 +38,7 @@ struct BoardState {
     applied_anywhere: Timeline,
     stop_claim_end: Option<Instant>,
     verdict: Arc<Verdict>,
+    floor: SpacingFloor,
 }
 
 /// Another member's last report.
@@ -157,9 +158,10 @@ impl ProgressBoard {
     }
 
     pub(in crate::node) fn publish(&self, verdict: Verdict) {
-        self.spacing_us
-            .store(verdict.spacing.as_micros() as u64, Relaxed);
-        self.state.locked().verdict = Arc::new(verdict);
+        let mut state = self.state.locked();
+        let spacing = state.floor.spacing_after(&verdict, Instant::now());
+        self.spacing_us.store(spacing.as_micros() as u64, Relaxed);
+        state.verdict = Arc::new(verdict);
     }
 
     /// The watchdog renews it about ten times a second.

@@ -6,6 +6,7 @@
 
 mod evidence;
 mod faults;
+mod floor;
 mod leader;
 mod pacing;
 pub(super) mod report;
@@ -17,6 +18,7 @@ use std::time::Duration;
 
 pub(super) use self::evidence::{Evidence, Observed};
 pub(super) use self::faults::{BEHIND_MS, Fault, Stage, is_slower};
+pub(super) use self::floor::SpacingFloor;
 pub(super) use self::leader::{CURRENT_LAG_MAX_MS, Move, Reason};
 use crate::raft::NodeId;
 
