@@ -190,11 +190,13 @@ fn writes_are_paced_for_a_majority_that_applies_slowly() {
     let mut client = nodes[0].client();
     let end = applied(1) + 300;
     let mut numbers = 0..;
-    while applied(1) < end {
+    // The client is several times as quick as the followers, so without pacing the backlog only grows.
+    // The pauses between the polls bound the entries that a quick machine writes before pacing begins.
+    until("the followers' backlog settles under writes", || {
         for number in numbers.by_ref().take(5) {
             cold_write(&mut client, number);
         }
-    }
-    let backlog = applied(0).saturating_sub(applied(1).max(applied(2)));
-    assert!(backlog < 100, "the followers lack {backlog} entries");
+        let backlog = applied(0).saturating_sub(applied(1).max(applied(2)));
+        applied(1) >= end && backlog < 100
+    });
 }
