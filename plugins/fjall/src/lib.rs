@@ -10,6 +10,7 @@ mod feed;
 mod periodic;
 mod pinned;
 mod read_points;
+mod sizes;
 mod store;
 mod write_behind;
 
@@ -294,14 +295,14 @@ impl Backend for FjallBackend {
         let store = state.store();
         match name {
             "kvd.disk.bytes" => Some(store.disk_bytes().to_string()),
-            space::RESERVE_BYTES => Some(store.reserve_bytes().to_string()),
+            space::RESERVE_BYTES => Some(state.reserve_bytes().to_string()),
             tuning::CONCURRENT_READS => Some("yes".to_owned()),
             "fjall.tables" => {
-                let levels = store.tables();
+                let levels = &state.sizes().tables;
                 let levels: Vec<String> = levels.iter().map(usize::to_string).collect();
                 Some(levels.join(" "))
             }
-            "fjall.memory.used_bytes" => Some(store.memory_used_bytes().to_string()),
+            "fjall.memory.used_bytes" => Some(state.sizes().memory_bytes.to_string()),
             "fjall.cache.used_bytes" => Some(store.cache_used_bytes().to_string()),
             _ => None,
         }

@@ -20,10 +20,11 @@ use lsm_tree::{
 };
 use xxhash_rust::xxh3::Xxh3;
 
-use crate::background::{Background, TABLE_BYTES, merge_bytes_max};
+use crate::background::{Background, TABLE_BYTES};
 use crate::error::from_lsm;
 use crate::pinned::{PinnedTree, SealedMemtables};
 use crate::read_points::{ReadPoint, ReadPoints};
+use crate::sizes::TreeSizes;
 
 /// The mark's key. It sorts before the host's keys, which begin with 1 or 2.
 const MARK: &[u8] = &[0];
@@ -163,6 +164,7 @@ impl Store {
             entries: self.pin(read_point.at()),
             _read_point: read_point,
             mark,
+            sizes: TreeSizes::measure(self.tree()),
             store: Arc::clone(self),
         }
     }
@@ -368,25 +370,6 @@ impl Store {
         space::allocated_bytes(&self.dir)
     }
 
-    /// The free space that the next merge needs, less what a merge occupies already.
-    pub(crate) fn reserve_bytes(&self) -> u64 {
-        let tree = self.tree();
-        (tree.disk_space() + merge_bytes_max(tree)).saturating_sub(self.disk_bytes())
-    }
-
-    /// The table count of each level, starting with L0.
-    pub(crate) fn tables(&self) -> Vec<usize> {
-        let version = self.tree().current_version();
-        { version.iter_levels() }
-            .map(|level| level.table_count())
-            .collect()
-    }
-
-    /// The bytes in memtables.
-    pub(crate) fn memory_used_bytes(&self) -> u64 {
-        self.tree().version_memtable_size_sum()
-    }
-
     /// The bytes in the block cache.
     pub(crate) fn cache_used_bytes(&self) -> u64 {
         self.cache.size()
@@ -437,6 +420,7 @@ pub(crate) struct FjallSnapshot {
     entries: PinnedTree,
     _read_point: ReadPoint,
     mark: Mark,
+    sizes: TreeSizes,
     store: Arc<Store>,
 }
 
@@ -444,6 +428,16 @@ impl FjallSnapshot {
     /// The store it belongs to.
     pub(crate) fn store(&self) -> &Arc<Store> {
         &self.store
+    }
+
+    pub(crate) fn sizes(&self) -> &TreeSizes {
+        &self.sizes
+    }
+
+    /// The free space that the next merge needs, less what a merge occupies already.
+    pub(crate) fn reserve_bytes(&self) -> u64 {
+        let disk_bytes = self.store.disk_bytes();
+        self.sizes.peak_disk_bytes.saturating_sub(disk_bytes)
     }
 }
 

@@ -485,3 +485,24 @@ fn entries(view: &impl View) -> BTreeMap<Vec<u8>, Vec<u8>> {
     view.scan(ALL, &mut take).unwrap();
     entries
 }
+
+#[test]
+fn properties_do_not_wait_for_a_sync_of_the_manifest() {
+    let temp = tempfile::tempdir().unwrap();
+    let backend = open(temp.path()).unwrap();
+    let state = backend.current().unwrap();
+    let (sender, answers) = mpsc::channel();
+    thread::scope(|scope| {
+        // The tree holds this lock during that sync.
+        let _syncing = state.store().tree().get_version_history_lock();
+        scope.spawn(|| {
+            for name in backend.properties() {
+                sender.send(backend.property(name)).unwrap();
+            }
+        });
+        for name in backend.properties() {
+            let answer = answers.recv_timeout(Duration::from_secs(60));
+            assert!(matches!(answer, Ok(Some(_))), "{name}: {answer:?}");
+        }
+    });
+}
