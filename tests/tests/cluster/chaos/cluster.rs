@@ -293,6 +293,10 @@ impl<'a> Cluster<'a> {
         self.finish_change();
         for n in 0..self.nodes.len() {
             until("it has a leader", || {
+                // A node can answer between a failed call to its disk and its exit.
+                if self.nodes.iter_mut().any(|node| node.exited().is_some()) {
+                    self.mend();
+                }
                 let leader = self.nodes[n].info("raft_leader");
                 leader.is_some_and(|leader| !leader.is_empty())
             });
