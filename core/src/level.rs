@@ -4,7 +4,7 @@
 //! behaviour below it. A released level is frozen, and all changes of one release share one level.
 
 /// The newest feature level that this version supports.
-pub const FEATURE_LEVEL: u16 = 13;
+pub const FEATURE_LEVEL: u16 = 14;
 
 /// The feature level of version 0.1.0, which every member supports.
 pub const FIRST_LEVEL: u16 = 1;
