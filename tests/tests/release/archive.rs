@@ -8,7 +8,13 @@ use super::{level_9, level_10};
 use crate::dialogue::Dialogue as _;
 
 /// Each release that has an archive, with the feature level of its data.
-const RELEASES: [(&str, u16); 4] = [("0.3.0", 9), ("0.4.0", 10), ("0.5.0", 11), ("0.6.0", 12)];
+const RELEASES: [(&str, u16); 5] = [
+    ("0.3.0", 9),
+    ("0.4.0", 10),
+    ("0.5.0", 11),
+    ("0.6.0", 12),
+    ("0.7.0", 13),
+];
 
 fn assert_whole(archive: &str) {
     let list = done(&["archive", "list", archive]);

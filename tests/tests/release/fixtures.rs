@@ -14,15 +14,16 @@ use super::{level_4, level_9, level_10, level_12};
 use crate::preload::preload;
 
 /// Each release with the feature level of its data.
-const RELEASES: [(&str, u16); 6] = [
+const RELEASES: [(&str, u16); 7] = [
     ("0.1.0", 1),
     ("0.2.0", 4),
     ("0.3.0", 9),
     ("0.4.0", 10),
     ("0.5.0", 11),
     ("0.6.0", 12),
+    ("0.7.0", 13),
 ];
-const ENGINES: [&str; 3] = ["redb", "sled", "fjall"];
+pub(super) const ENGINES: [&str; 3] = ["redb", "sled", "fjall"];
 
 /// An unpacked archive.
 pub(super) struct Fixture(TempDir);
@@ -50,15 +51,24 @@ impl Fixture {
 
     /// A node on one of its directories, not started yet.
     pub(super) fn node(&self, name: &str, engine: &str) -> Node {
-        // ONCE tokens expire, so the node's clock is set to an hour after the fixture was made.
+        let mut node = Node::new(self.0.path(), name, engine);
+        for (variable, value) in self.clock_variables() {
+            node.set_env(variable, Some(&value));
+        }
+        node
+    }
+
+    /// Sets a node's clock to an hour after the fixture was made, because ONCE tokens expire.
+    pub(super) fn clock_variables(&self) -> [(&'static str, String); 2] {
         let created: i64 = self.read("unix-time").parse().unwrap();
         let offset_s = created + 3600 - UNIX_EPOCH.elapsed().unwrap().as_secs() as i64;
         if !fs::exists(self.path("clock")).unwrap() {
             fs::write(self.path("clock"), (offset_s * 1000).to_string()).unwrap();
         }
-        Node::new(self.0.path(), name, engine)
-            .env("LD_PRELOAD", text(&preload("clock")))
-            .env("KVD_CLOCK", &self.path("clock"))
+        [
+            ("LD_PRELOAD", text(&preload("clock")).to_owned()),
+            ("KVD_CLOCK", self.path("clock")),
+        ]
     }
 
     /// Checks a node that has all the data, and the key `starts`.

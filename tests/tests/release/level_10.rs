@@ -8,7 +8,7 @@ use super::level_4::Session;
 use crate::dialogue::Dialogue as _;
 
 /// Each release with this level or a later one.
-pub(super) const RELEASES: [&str; 3] = ["0.4.0", "0.5.0", "0.6.0"];
+pub(super) const RELEASES: [&str; 4] = ["0.4.0", "0.5.0", "0.6.0", "0.7.0"];
 
 /// Checks the documents and indexes whose names start with `prefix`.
 pub(super) fn check(node: &Node, prefix: &str) {
@@ -97,6 +97,7 @@ fn the_deferred_commands_in_a_log_of_each_release_are_executed_once() {
     check_deferred("0.4.0", &[8, 5, 2]);
     check_deferred("0.5.0", &[8, 2, 2, 2, 2, 1]);
     check_deferred("0.6.0", &[8, 2, 2, 2, 2, 1]);
+    check_deferred("0.7.0", &[8, 2, 2, 2, 2, 1]);
 }
 
 /// `pushes` has the number of RPUSH commands in each entry of the pipeline.

@@ -34,6 +34,12 @@ fn a_replay_defers_the_commands_that_0_6_0_deferred() {
     check_deferred_types("0.6.0", "12", &["expireat", "geosearchstore", "getex"]);
 }
 
+#[test]
+fn a_replay_defers_the_commands_that_0_7_0_deferred() {
+    let _shared = shared();
+    check_deferred_types("0.7.0", "13", &["expireat", "geosearchstore"]);
+}
+
 /// `uncut` has the commands that the release did not defer.
 fn check_deferred_types(release: &str, level: &str, uncut: &[&str]) {
     for replays_offline in [false, true] {
@@ -97,7 +103,12 @@ fn check_indexes(node: &Node) {
 #[test]
 fn a_refill_that_a_release_began_ends_with_every_document() {
     let _shared = shared();
-    for (release, replays_offline) in [("0.5.0", false), ("0.5.0", true), ("0.6.0", false)] {
+    for (release, replays_offline) in [
+        ("0.5.0", false),
+        ("0.5.0", true),
+        ("0.6.0", false),
+        ("0.7.0", false),
+    ] {
         let fixture = Fixture::unpack(release, "refill");
         fixture.verify();
         assert!(!fixture.logged("meta.index").is_empty());

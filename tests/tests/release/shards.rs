@@ -13,7 +13,7 @@ use super::fixtures::Fixture;
 use super::level_4::{Session, collections};
 use crate::dialogue::Dialogue as _;
 
-const RELEASES: [&str; 4] = ["0.3.0", "0.4.0", "0.5.0", "0.6.0"];
+const RELEASES: [&str; 5] = ["0.3.0", "0.4.0", "0.5.0", "0.6.0", "0.7.0"];
 
 /// Each fixture, with the shard that gets the slot. Only the source's decision hands it over.
 const MOVES: [(&str, usize); 3] = [
