@@ -11,3 +11,4 @@ mod level_4;
 mod level_9;
 mod shards;
 mod skipped_membership;
+mod volumes;
