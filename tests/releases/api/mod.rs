@@ -5,6 +5,7 @@ mod paths_0_2_0;
 mod paths_0_4_0;
 mod paths_0_5_0;
 mod paths_0_6_0;
+mod paths_0_7_0;
 mod program;
 #[macro_use]
 #[rustfmt::skip]
