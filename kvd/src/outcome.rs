@@ -167,6 +167,15 @@ pub(crate) fn overloaded() -> Reply {
     Reply::error("TRYAGAIN the server is overloaded: the command was not executed")
 }
 
+/// The client has closed its writing side before a blocking command could look at its keys or take from
+/// them. A null reply would say that they were empty.
+pub(crate) fn withdrawn() -> Reply {
+    Reply::error(
+        "TRYAGAIN the client has closed its side of the connection: this command and those behind it \
+         were not executed",
+    )
+}
+
 /// The node has stopped, and its process is about to end.
 pub(crate) fn stopping() -> Reply {
     Reply::error("CLUSTERDOWN This node is stopping: retry, or use another member")

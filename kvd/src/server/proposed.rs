@@ -53,6 +53,8 @@ pub enum BatchError {
     Busy(Reply),
     /// Admission control has refused it.
     Overloaded,
+    /// It begins with a blocking pop, which its client's close has kept out of the log.
+    Withdrawn,
     /// Any other error. Its prefix says whether the batch may have been executed.
     Other(Reply),
 }
@@ -148,6 +150,7 @@ impl BatchError {
             BatchError::Aborted => Reply::NullArray,
             BatchError::Misplaced => try_again(),
             BatchError::Overloaded => outcome::overloaded(),
+            BatchError::Withdrawn => outcome::withdrawn(),
             BatchError::UserChanged => outcome::user_changed(),
             BatchError::DiskFull(reply) | BatchError::Busy(reply) | BatchError::Other(reply) => {
                 reply

@@ -114,10 +114,14 @@ impl RequestGate {
         if self.confirmation.is_ok() {
             let confirmed = self.host.ensure(Condition::UsersConfirmed);
             self.confirmation = match request.blocking() {
-                Some(_) => socket
-                    .unless_gone(confirmed, ARRIVAL_GRACE)
-                    .await
-                    .ok_or(Disconnected)?,
+                Some(_) => match socket.unless_gone(confirmed, ARRIVAL_GRACE).await {
+                    Some(confirmation) => confirmation,
+                    None if session.entry.is_killed() => return Err(Disconnected),
+                    None => {
+                        session.close();
+                        Err(outcome::withdrawn())
+                    }
+                },
                 None => confirmed.await,
             };
         }

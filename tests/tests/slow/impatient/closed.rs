@@ -228,3 +228,33 @@ fn a_write_on_an_abandoned_link_does_not_follow_a_later_one() {
     answered(follower, "SET settled 1");
     assert_eq!(shown(&answered(follower, "GETRANGE k 0 4")), "newer");
 }
+
+#[test]
+fn a_half_closed_client_learns_that_its_pop_was_withdrawn() {
+    let _shared = shared();
+    let temp = tempfile::tempdir().unwrap();
+    let nodes = members(temp.path(), 2, PATIENT);
+    let leader = &nodes[0];
+    let mut admin = leader.client();
+    admin.asks("RPUSH q job; XADD s 1 f v", "1; 1-0");
+    let withdrawn = |commands: &[&str]| {
+        let mut client = leader.client();
+        send(&mut client, commands);
+        client.split_writer().shutdown(Shutdown::Write).unwrap();
+        client.hears("PONG; -TRYAGAIN");
+        client.hears_close();
+    };
+    let pops = [&["PING", "BLPOP q 0", "INCR n"][..], &["PING", "BLPOP q 0"]];
+
+    // The pop cannot reach a majority.
+    nodes[1].pause();
+    pops.into_iter().for_each(withdrawn);
+    withdrawn(&["PING", "XREAD BLOCK 0 STREAMS s 0"]);
+    nodes[1].resume();
+
+    // It cannot reach the log.
+    let stall = Stall::begin(StallCause::Script, &nodes);
+    pops.into_iter().for_each(withdrawn);
+    stall.end();
+    admin.asks("INCR n; LPOP q", "1; job");
+}

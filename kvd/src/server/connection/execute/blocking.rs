@@ -145,9 +145,10 @@ async fn serve(
     let socket = output.socket();
     let waiter = loop {
         let first = first_step(session, shared, request, command);
-        let (resolved, step) = match socket.unless_given_up(first, ARRIVAL_GRACE).await? {
-            Ok(first) => first,
-            Err(error) => return Some(error.into()),
+        let (resolved, step) = match socket.unless_given_up(first, ARRIVAL_GRACE).await {
+            Some(Ok(first)) => first,
+            Some(Err(error)) => return Some(error.into()),
+            None => return withdraw(session),
         };
         session.refresh_login();
         if let Err(denied) = shared.logins.recheck(session, request) {
@@ -160,17 +161,20 @@ async fn serve(
             Step::Attempt(args) if request.spec.is_read() => return Some(Served::Read(args)),
             Step::Attempt(args) => args,
         };
-        socket
-            .unless_given_up(ticket.yield_to_older(&waiter), ARRIVAL_GRACE)
-            .await?;
+        let turn = ticket.yield_to_older(&waiter);
+        if socket.unless_given_up(turn, ARRIVAL_GRACE).await.is_none() {
+            return withdraw(session);
+        }
         let batch = waiter.attempt(&args, None);
-        let proposal = pin!(shared.writer.submit(&session.entry, batch, 1));
-        let (proposed, has_left) = first_attempt(socket, &waiter.withdrawal, proposal).await;
+        let (proposed, has_left) = {
+            let proposal = pin!(shared.writer.submit(&session.entry, batch, 1));
+            first_attempt(socket, &waiter.withdrawal, proposal).await
+        };
         let is_delayed =
             matches!(&proposed, Proposed::Failed(error) if error.only_delays_attempt());
         let patience = session.settings().hold + session.settings().write_timeout;
         if is_delayed && has_left {
-            return None;
+            return withdraw(session);
         }
         if !is_delayed || started.elapsed() >= patience {
             match unless_empty(proposed.into()) {
@@ -179,9 +183,10 @@ async fn serve(
                 None => break waiter,
             }
         }
-        socket
-            .unless_gone(sleep(RETRY_AFTER), Duration::ZERO)
-            .await?;
+        let retry = socket.unless_gone(sleep(RETRY_AFTER), Duration::ZERO);
+        if retry.await.is_none() {
+            return withdraw(session);
+        }
         command = waiter.command.clone();
     };
     if output.socket().is_half_closed() {
@@ -205,6 +210,13 @@ async fn serve(
         return store_timeout(shared, session, output.socket(), request, &waiter).await;
     }
     Some(served)
+}
+
+/// Ends the connection of a client that has left before its command found the keys empty. It may have
+/// closed only its writing side, so it gets an error first.
+fn withdraw(session: &mut Session) -> Option<Served> {
+    session.close();
+    (!session.entry.is_killed()).then(|| BatchError::Withdrawn.into())
 }
 
 fn new_waiter(
@@ -243,18 +255,18 @@ pub(super) async fn unless_withdrawn<T>(
     socket: &mut Socket,
     client: &Cancellation,
     proposal: impl Future<Output = Result<T, BatchError>> + Unpin,
-) -> Result<Result<T, BatchError>, Disconnected> {
+) -> Result<T, BatchError> {
     let (proposed, has_left) = first_attempt(socket, client, proposal).await;
     if has_left {
         if proposed
             .as_ref()
             .is_err_and(BatchError::only_delays_attempt)
         {
-            return Err(Disconnected);
+            return Err(BatchError::Withdrawn);
         }
         client.restore();
     }
-    Ok(proposed)
+    proposed
 }
 
 /// Completes the `proposal` of a pop, and returns whether its client has left meanwhile. That cancels

@@ -183,6 +183,11 @@ impl BatchExecutor {
                     Box::pin(hold.back_off()).await;
                     continue;
                 }
+                Err(error @ BatchError::Withdrawn) => {
+                    output.put(&error.into_reply(), session.protocol());
+                    session.close();
+                    batch.discard(batch.len());
+                }
                 Err(error)
                     if error.only_delays_attempt()
                         && let Some(pop) = batch.steps()[0].attempt() =>
@@ -267,7 +272,7 @@ async fn run(
             let proposal = pin!(unless_paused(&shared.clients, &client, proposal));
             let proposed = match is_bulk.then(|| shared.admission.try_read_ahead()).flatten() {
                 _ if steps[0].attempt().is_some() => {
-                    Box::pin(blocking::unless_withdrawn(socket, &client, proposal)).await?
+                    Box::pin(blocking::unless_withdrawn(socket, &client, proposal)).await
                 }
                 Some(_grant) => Box::pin(socket.reading_ahead(proposal)).await,
                 None => socket.watching(proposal).await,
