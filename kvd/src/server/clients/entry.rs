@@ -4,7 +4,7 @@ use std::borrow::Cow;
 use std::os::fd::RawFd;
 use std::sync::atomic::Ordering::{Relaxed, SeqCst};
 use std::sync::atomic::{AtomicBool, AtomicUsize};
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 
 use futures_util::task::AtomicWaker;
 use kvd_core::command::session::effect::{ClientKind, Unblocked};
@@ -15,6 +15,7 @@ use kvd_core::resp::Reply;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
+use super::RunningPause;
 use crate::admission::{Cancellation, Ticket, WorkClass};
 use crate::env::Stream;
 use crate::push::{Inbox, PushBacklog};
@@ -43,6 +44,8 @@ pub(crate) struct ClientEntry {
     killed: AtomicBool,
     pub(crate) cancellation: Arc<Cancellation>,
     pub(crate) writes: Mutex<PendingWrites>,
+    /// The pause during which the client has closed.
+    pub(crate) closed_in: OnceLock<RunningPause>,
     /// Pending push messages.
     pub(crate) inbox: Arc<Inbox>,
     /// Wakes the connection for a kill, a push message or a server stop.
@@ -138,6 +141,7 @@ impl ClientEntry {
             killed: AtomicBool::new(false),
             cancellation: Arc::new(Cancellation::waking(waker.clone())),
             writes: Mutex::new(PendingWrites::new()),
+            closed_in: OnceLock::new(),
             login: SharedLogin::default(),
             reliance: Reliance::default(),
             inbox: Inbox::among(pushes, waker.clone()),

@@ -15,6 +15,7 @@ use tokio::time::Instant;
 
 pub(super) use self::entry::{ClientEntry, TrackingInfo, unblocked_error};
 use self::pause::Pause;
+pub(super) use self::pause::RunningPause;
 use super::connection::LastClient;
 use crate::env::{self, Stream};
 

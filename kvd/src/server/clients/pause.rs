@@ -11,6 +11,8 @@ use crate::env::Watched as _;
 /// The end of each kind of pause.
 #[derive(Debug, Default, Clone, Copy)]
 struct Deadlines {
+    /// Counts the pauses. One that is extended keeps its number.
+    number: u64,
     all: Option<Instant>,
     writes: Option<Instant>,
 }
@@ -20,6 +22,19 @@ impl Deadlines {
     fn holding(self, writes: bool) -> Option<Instant> {
         let until = self.all.max(self.writes.filter(|_| writes));
         until.filter(|until| *until > Instant::now())
+    }
+}
+
+/// A pause that was in effect at some moment.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct RunningPause {
+    pub(crate) number: u64,
+    holds_reads: bool,
+}
+
+impl RunningPause {
+    pub(crate) fn holds(self, writes: bool) -> bool {
+        writes || self.holds_reads
     }
 }
 
@@ -36,6 +51,9 @@ impl Pause {
     pub(crate) fn begin(&self, time: Duration, all: bool) {
         self.any.store(true, Ordering::Relaxed);
         self.deadlines.send_modify(|deadlines| {
+            if deadlines.holding(true).is_none() {
+                deadlines.number += 1;
+            }
             let until = match all {
                 true => &mut deadlines.all,
                 false => &mut deadlines.writes,
@@ -45,7 +63,10 @@ impl Pause {
     }
 
     pub(crate) fn end(&self) {
-        self.deadlines.send_replace(Deadlines::default());
+        self.deadlines.send_modify(|deadlines| {
+            deadlines.all = None;
+            deadlines.writes = None;
+        });
         self.any.store(false, Ordering::Relaxed);
     }
 
@@ -57,6 +78,19 @@ impl Pause {
     /// Whether a command would wait at this moment.
     pub(crate) fn holds(&self, writes: bool) -> bool {
         self.deadlines.current().holding(writes).is_some()
+    }
+
+    /// The pause that is in effect at this moment.
+    #[inline]
+    pub(crate) fn running(&self) -> Option<RunningPause> {
+        if !self.any() {
+            return None;
+        }
+        let deadlines = self.deadlines.current();
+        deadlines.holding(true).map(|_| RunningPause {
+            number: deadlines.number,
+            holds_reads: deadlines.holding(false).is_some(),
+        })
     }
 
     /// Waits until a command may run.

@@ -99,6 +99,7 @@ impl Connection {
             metrics.clone(),
             shared.admission.clone(),
             shared.departed.clone(),
+            shared.clients.clone(),
         );
         Connection {
             session: shared.new_session(entry),
@@ -300,13 +301,16 @@ impl Connection {
     #[inline]
     fn may_wait(&self, request: &Request) -> bool {
         self.shared.clients.pause.any()
+            || self.session.entry.closed_in.get().is_some()
             || self.gate.holds(&self.session, request)
             || needs_index_check(&self.session, request)
     }
 
     /// Waits for what must precede the planning of a request. Returns whether it may run.
     async fn wait_for(&mut self, request: &mut Request) -> Result<bool, Disconnected> {
-        if let Some(paused) = Paused::of_request(&self.shared, &self.session, request).await {
+        let abandoned_in = self.output.socket().abandoning_pause();
+        let paused = Paused::of_request(&self.shared, &self.session, request, abandoned_in).await;
+        if let Some(paused) = paused {
             self.execute_before_request().await?;
             if self.session.is_closing() {
                 return Ok(false);

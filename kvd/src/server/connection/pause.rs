@@ -1,4 +1,7 @@
 //! Holds a connection's commands during CLIENT PAUSE.
+//!
+//! If the client closes during the pause, the commands that arrived during it never run, as in Redis.
+//! Redis would have executed the earlier ones already, so those run after the pause.
 
 use std::future::poll_fn;
 use std::time::Duration;
@@ -11,7 +14,7 @@ use super::batch::BatchStep;
 use super::socket::Socket;
 use crate::admission::Cancellation;
 use crate::config::Consistency;
-use crate::server::clients::Clients;
+use crate::server::clients::{Clients, RunningPause};
 use crate::server::proposed::BatchError;
 use crate::server::request::Request;
 use crate::server::session::Session;
@@ -22,22 +25,31 @@ use crate::{env, outcome, scripting};
 pub(super) struct Paused {
     writes: bool,
     is_blocking: bool,
+    /// It is the last that was parsed. Only such a request can have arrived during the pause.
+    is_unplanned: bool,
 }
 
 impl Paused {
-    /// `None` if no pause holds a request that is about to be planned.
+    /// `None` if no pause holds a request that is about to be planned. The pause that it was
+    /// `abandoned_in` counts even if it is over.
     pub(super) async fn of_request(
         shared: &Shared,
         session: &Session,
         request: &Request,
+        abandoned_in: Option<RunningPause>,
     ) -> Option<Self> {
+        let pause = abandoned_in.or_else(|| shared.clients.pause.running())?;
         let parts = match session.transaction() {
             Some(transaction) if request.spec.is(Role::Exec) => {
                 transaction.requests().iter().collect()
             }
             _ => vec![request],
         };
-        Paused::of(shared, session, request, parts).await
+        let paused = Paused::of(shared, session, pause, request, parts).await?;
+        Some(Paused {
+            is_unplanned: true,
+            ..paused
+        })
     }
 
     /// `None` if no pause holds any of these steps. One may have begun since they were planned.
@@ -46,10 +58,11 @@ impl Paused {
         session: &Session,
         steps: &[BatchStep],
     ) -> Option<Self> {
+        let pause = shared.clients.pause.running()?;
         for step in steps {
             let parts = step.requests().collect();
             if let Some(request) = step.request()
-                && let Some(paused) = Paused::of(shared, session, request, parts).await
+                && let Some(paused) = Paused::of(shared, session, pause, request, parts).await
             {
                 return Some(paused);
             }
@@ -61,28 +74,27 @@ impl Paused {
     async fn of(
         shared: &Shared,
         session: &Session,
+        pause: RunningPause,
         request: &Request,
         parts: Vec<&Request>,
     ) -> Option<Self> {
         // CLIENT is exempt, so that a pause can be ended.
-        if !shared.clients.pause.holds(true)
-            || request.spec.inherits(Flags::CLIENT_CONTROL)
-            || session.entry.is_sentinel
-        {
+        if request.spec.inherits(Flags::CLIENT_CONTROL) || session.entry.is_sentinel {
             return None;
         }
         let mut writes = false;
         for request in parts {
             writes = writes || counts_as_write(shared, request, session.last_write()).await;
         }
-        shared.clients.pause.holds(writes).then_some(Paused {
+        pause.holds(writes).then_some(Paused {
             writes,
             is_blocking: request.blocking().is_some() && session.transaction().is_none(),
+            is_unplanned: false,
         })
     }
 
-    /// Returns false if the connection is to close. One whose client has left still finishes its
-    /// writes, except for a blocking command and what follows it.
+    /// Returns false if the connection is to close. One whose client has left still finishes the writes
+    /// that arrived before the pause, except for a blocking command and what follows it.
     pub(super) async fn wait(
         self,
         shared: &Shared,
@@ -98,7 +110,12 @@ impl Paused {
             .await
             .is_some();
         let has_left = socket.is_half_closed() || socket.has_given_up();
-        if !goes_on && has_left && !self.is_blocking && (self.writes || socket.has_pending_writes())
+        if self.is_unplanned && socket.abandoning_pause().is_some() {
+            goes_on = false;
+        } else if !goes_on
+            && has_left
+            && !self.is_blocking
+            && (self.writes || socket.has_pending_writes())
         {
             tokio::select! {
                 biased;

@@ -171,6 +171,11 @@ impl DepartedClients {
         self.depart(&mut state, client.clone());
     }
 
+    /// Records the closes that the kernel has seen, before a pause begins or ends.
+    pub(super) fn notice_closes(self: &Arc<Self>) {
+        self.notice_hangups(&mut self.state.locked());
+    }
+
     /// Records for the log that a closed connection's writes have got `error`.
     pub(super) fn record_drop(&self, error: &Reply) {
         let mut state = self.state.locked();
@@ -292,6 +297,9 @@ impl DepartedClients {
         }
         state.last_place += 1;
         client.writes.locked().close_place = Some(state.last_place);
+        if let Some(pause) = self.clients.pause.running() {
+            client.closed_in.get_or_init(|| pause);
+        }
         client.cancellation.close();
         client.waker.wake();
         // However little work they are, they must leave room for the client that ends a pause.

@@ -1,5 +1,7 @@
 //! The CLIENT subcommands that name, list, pause and close connections.
 
+use std::sync::Arc;
+
 use kvd_core::command::ExtraFilters;
 use kvd_core::command::replicated::acl;
 use kvd_core::command::session::effect::{Client, KillFilter, LibraryInfo};
@@ -7,12 +9,14 @@ use kvd_core::level::Redis;
 use kvd_core::resp::Reply;
 
 use crate::server::clients::{ClientEntry, Clients};
+use crate::server::departed::DepartedClients;
 use crate::server::logins::Logins;
 use crate::server::session::Session;
 
 pub(super) fn client(
     session: &mut Session,
     clients: &Clients,
+    departed: &Arc<DepartedClients>,
     logins: &Logins,
     redis: Redis,
     client: Client,
@@ -49,11 +53,15 @@ pub(super) fn client(
             Reply::Ok
         }
         Client::Pause { time, all } => {
+            drop(info);
+            departed.notice_closes();
             clients.pause.begin(time, all);
             clients.wake_all();
             Reply::Ok
         }
         Client::Unpause => {
+            drop(info);
+            departed.notice_closes();
             clients.pause.end();
             Reply::Ok
         }

@@ -159,7 +159,9 @@ async fn handle_effect(session: &mut Session, shared: &Shared, effect: Effect) -
         Effect::Auth(credentials) => {
             handshake::auth(session, logins, settings, "AUTH", &credentials).await
         }
-        Effect::Client(client) => client::client(session, clients, logins, redis(), client),
+        Effect::Client(client) => {
+            client::client(session, clients, &shared.departed, logins, redis(), client)
+        }
         // As in a real Sentinel it succeeds, for clients that always ask. Nothing is tracked.
         Effect::Caching(_) if session.entry.is_sentinel => Reply::Ok,
         Effect::Caching(what) => session.tracker.handle(clients, env, what).await,

@@ -2,5 +2,6 @@
 
 mod closed;
 mod jobs;
-mod stall;
+mod pauses;
+pub(super) mod stall;
 mod writes;

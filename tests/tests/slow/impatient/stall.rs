@@ -7,16 +7,16 @@ use kvd_tests::{
     Client, Node, assert_equal_replicas, assert_error, join, leader, request, until, words,
 };
 
-use crate::dialogue::{Dialogue as _, shown};
+use crate::dialogue::shown;
 use crate::slow::delays::{HANG, delay, delayable, release};
 
 /// With these flags a stall causes no refusal.
-pub(super) const PATIENT: &[&str] = &["--hold=60s", "--busy-reply-threshold=0"];
+pub(crate) const PATIENT: &[&str] = &["--hold=60s", "--busy-reply-threshold=0"];
 
 const SCRIPT_RUNS: &str = "the endless script runs";
 
 /// Members whose disks can be delayed. The first one leads.
-pub(super) fn members(root: &Path, count: usize, flags: &[&str]) -> Vec<Node> {
+pub(crate) fn members(root: &Path, count: usize, flags: &[&str]) -> Vec<Node> {
     let node = |n| delayable(Node::new(root, &format!("node{n}"), "redb")).with(flags);
     let mut nodes: Vec<Node> = (0..count).map(node).collect();
     join(&mut nodes);
@@ -27,13 +27,12 @@ pub(super) fn members(root: &Path, count: usize, flags: &[&str]) -> Vec<Node> {
 }
 
 #[derive(Debug, Clone, Copy)]
-pub(super) enum StallCause {
+pub(crate) enum StallCause {
     Script,
     HungSync,
-    ClientPause,
 }
 
-pub(super) struct Stall<'n> {
+pub(crate) struct Stall<'n> {
     cause: StallCause,
     leader: &'n Node,
     /// The client whose command causes it.
@@ -42,7 +41,7 @@ pub(super) struct Stall<'n> {
 
 impl<'n> Stall<'n> {
     /// Returns when the writes of the last node's clients have to wait. The first node leads.
-    pub(super) fn begin(cause: StallCause, nodes: &'n [Node]) -> Self {
+    pub(crate) fn begin(cause: StallCause, nodes: &'n [Node]) -> Self {
         let leader = &nodes[0];
         let mut client = leader.client();
         match cause {
@@ -57,10 +56,6 @@ impl<'n> Stall<'n> {
                 delay(leader, "sync", HANG, "/");
                 until_read(leader, || send(&mut client, &["SET stalled 1"]));
             }
-            StallCause::ClientPause => {
-                client = nodes[nodes.len() - 1].client();
-                client.asks("CLIENT PAUSE 3600000 WRITE", "OK");
-            }
         }
         Stall {
             cause,
@@ -69,7 +64,7 @@ impl<'n> Stall<'n> {
         }
     }
 
-    pub(super) fn end(mut self) {
+    pub(crate) fn end(mut self) {
         match self.cause {
             StallCause::Script => {
                 until("the script is killed", || {
@@ -78,13 +73,12 @@ impl<'n> Stall<'n> {
                 assert_error(self.client.receive().unwrap(), "killed by user");
             }
             StallCause::HungSync => release(self.leader),
-            StallCause::ClientPause => self.client.asks("CLIENT UNPAUSE", "OK"),
         }
     }
 }
 
 /// Sends a pipeline, and returns its size in bytes. Spaces separate the words of a command.
-pub(super) fn send(client: &mut Client, commands: &[&str]) -> usize {
+pub(crate) fn send(client: &mut Client, commands: &[&str]) -> usize {
     let bytes: Vec<u8> = commands
         .iter()
         .flat_map(|command| request(&words(command)))
@@ -94,7 +88,7 @@ pub(super) fn send(client: &mut Client, commands: &[&str]) -> usize {
 }
 
 /// Waits until the node has read the bytes that `sending` counts. No other client may send meanwhile.
-pub(super) fn until_read(node: &Node, sending: impl FnOnce() -> usize) {
+pub(crate) fn until_read(node: &Node, sending: impl FnOnce() -> usize) {
     let mut monitor = node.client();
     let mut own_bytes = 0;
     let mut bytes_of_others = || {
@@ -112,14 +106,14 @@ pub(super) fn until_read(node: &Node, sending: impl FnOnce() -> usize) {
 }
 
 /// A new client whose pipeline the node has wholly read.
-pub(super) fn waiting(node: &Node, commands: &[&str]) -> Client {
+pub(crate) fn waiting(node: &Node, commands: &[&str]) -> Client {
     let mut client = node.client();
     until_read(node, || send(&mut client, commands));
     client
 }
 
 /// Repeats a command on new connections until its reply is no error.
-pub(super) fn answered(node: &Node, command: &str) -> Reply {
+pub(crate) fn answered(node: &Node, command: &str) -> Reply {
     let mut answer = None;
     until(&format!("{command} is answered"), || {
         let reply = node.client().try_call(&words(command));

@@ -75,16 +75,6 @@ fn older_writes_come_first_after_a_hung_sync_through_a_follower() {
 }
 
 #[test]
-fn older_writes_come_first_after_a_pause() {
-    older_writes_come_first(1, StallCause::ClientPause);
-}
-
-#[test]
-fn older_writes_come_first_after_a_pause_of_a_follower() {
-    older_writes_come_first(2, StallCause::ClientPause);
-}
-
-#[test]
 fn an_older_write_comes_first_from_a_later_batch_of_its_pipeline() {
     let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
@@ -95,12 +85,13 @@ fn an_older_write_comes_first_from_a_later_batch_of_its_pipeline() {
 }
 
 /// The stall lasts 7 s, which is longer than a queue takes to find an overload.
-fn every_increment_is_applied(cause: StallCause) {
+#[test]
+fn a_hung_sync_drops_no_write_of_a_closed_connection() {
     let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
     let nodes = members(temp.path(), 1, PATIENT);
     let node = &nodes[0];
-    let stall = Stall::begin(cause, &nodes);
+    let stall = Stall::begin(StallCause::HungSync, &nodes);
     let send_and_close = |_| {
         pause("60 clients a second", Duration::from_secs(1) / 60);
         send(&mut node.client(), &["INCR n"])
@@ -111,14 +102,4 @@ fn every_increment_is_applied(cause: StallCause) {
         node.info_number("connected_clients") == 1
     });
     node.client().asks("INCRBY n 0", "420");
-}
-
-#[test]
-fn a_hung_sync_drops_no_write_of_a_closed_connection() {
-    every_increment_is_applied(StallCause::HungSync);
-}
-
-#[test]
-fn a_pause_drops_no_write_of_a_closed_connection() {
-    every_increment_is_applied(StallCause::ClientPause);
 }

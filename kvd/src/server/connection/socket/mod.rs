@@ -8,6 +8,7 @@
 //! A full queue applies backpressure. If the client still does not read, the queue *overflows*:
 //! all input is discarded from then on, so that the client's write returns and it sees the error.
 
+mod paused_input;
 mod pending;
 mod silence;
 mod waits;
@@ -28,13 +29,14 @@ use kvd_core::resp::OutputBuffer;
 use tokio::io::{AsyncReadExt as _, AsyncWrite as _, AsyncWriteExt as _};
 use tokio::time::{Instant, timeout, timeout_at};
 
+use self::paused_input::PausedInput;
 pub(super) use self::pending::Activity;
 use self::pending::WriteReport;
 use super::request_memory::RequestMemory;
 use crate::admission::{Admission, Grant, Pool};
 use crate::env::Stream;
 use crate::metrics::Metrics;
-use crate::server::clients::ClientEntry;
+use crate::server::clients::{ClientEntry, Clients};
 use crate::server::departed::DepartedClients;
 use crate::server::request::Request;
 
@@ -100,6 +102,7 @@ pub(super) struct Socket {
     /// See [`Self::has_given_up`].
     has_closed_late: bool,
     report: WriteReport,
+    paused_input: PausedInput,
     /// A reply was abandoned, so no later one may be sent.
     is_broken: bool,
     pub(crate) out: OutputBuffer,
@@ -141,6 +144,7 @@ impl Socket {
         metrics: Arc<Metrics>,
         admission: Arc<Admission>,
         departed: Arc<DepartedClients>,
+        clients: Arc<Clients>,
     ) -> Self {
         Socket {
             has_input_ended: false,
@@ -148,6 +152,7 @@ impl Socket {
             silent_since: None,
             has_closed_late: false,
             report: WriteReport::new(departed),
+            paused_input: PausedInput::new(clients),
             close_searches: admission.close_searches.clone(),
             searched: None,
             memory: RequestMemory::new(admission, entry.clone()),
@@ -323,6 +328,7 @@ impl Socket {
             self.record_close(read.is_err());
             return Poll::Ready(Err(Disconnected));
         };
+        self.count_paused_input(count);
         self.report.input_keys = None;
         self.silent_since = None;
         self.metrics.input_bytes.fetch_add(count as u64, Relaxed);
@@ -347,6 +353,7 @@ impl Socket {
         let count = read.map_err(|_| Disconnected)?;
         self.silent_since = None;
         if keep && count > 0 {
+            self.count_paused_input(count);
             self.set_read_ahead_bytes(self.read_ahead_bytes + count);
             self.report.input_keys = None;
             self.report_rest();
