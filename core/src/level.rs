@@ -83,6 +83,9 @@ pub const COMMAND_LIMIT_LEVEL: u16 = 12;
 /// makes the promises that a leader's lease rests on.
 pub const FLUSH_MARKS_LEVEL: u16 = 13;
 
+/// The steps of a command batch can have senders of their own, and conditions on awaited queues.
+pub const STEP_DETAILS_LEVEL: u16 = 14;
+
 /// A release of Redis whose behaviour kvd follows.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Redis {

@@ -88,6 +88,8 @@ pub struct Txn<'a> {
     touched: Vec<(Db, Box<[u8]>)>,
     /// See [`Self::take_lookups`].
     lookups: Lookups,
+    /// See [`Self::begin_sender`].
+    sender_events: Vec<usize>,
     room: Room,
     /// See [`Self::is_past_room`].
     is_past_room: bool,
@@ -215,6 +217,7 @@ impl<'a> Txn<'a> {
             overdue_rows: Vec::new(),
             touched: Vec::new(),
             lookups: Lookups::default(),
+            sender_events: Vec::new(),
             room: Room::UNLIMITED,
             is_past_room: false,
             running: None,
@@ -272,6 +275,18 @@ impl<'a> Txn<'a> {
     #[doc(hidden)]
     pub fn event_count(&self) -> usize {
         self.events.as_ref().map_or(0, Vec::len)
+    }
+
+    /// Records that the following events are those of the batch's next sender.
+    #[doc(hidden)]
+    pub fn begin_sender(&mut self) {
+        self.sender_events.push(self.event_count());
+    }
+
+    /// The first event of each sender that has begun since the last call.
+    #[doc(hidden)]
+    pub fn take_sender_events(&mut self) -> Vec<usize> {
+        std::mem::take(&mut self.sender_events)
     }
 
     /// Records a keyspace event, by its Redis name.

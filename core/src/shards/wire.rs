@@ -8,7 +8,7 @@ use bytes::Bytes;
 
 use crate::command::session::shard::{Addition, MoveRequest, Replacement, Request, Writes};
 use crate::keyspace::collection::{put_sized, put_varint, sized, varint};
-use crate::keyspace::{Phase, SlotRange, SlotSet};
+use crate::keyspace::{Db, Phase, SlotRange, SlotSet};
 
 pub trait Wire: Sized {
     fn put(&self, out: &mut Vec<u8>);
@@ -190,6 +190,16 @@ impl<A: Wire, B: Wire> Wire for (A, B) {
 
     fn take(input: &mut &[u8]) -> Option<Self> {
         Some((A::take(input)?, B::take(input)?))
+    }
+}
+
+impl Wire for Db {
+    fn put(&self, out: &mut Vec<u8>) {
+        u64::from(self.number()).put(out);
+    }
+
+    fn take(input: &mut &[u8]) -> Option<Self> {
+        Db::new(u64::take(input)?)
     }
 }
 

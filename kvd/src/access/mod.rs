@@ -62,7 +62,7 @@ pub(crate) trait Observer: Send + Sync {
 }
 
 /// The restricted client for which a script runs, possibly on another node.
-#[derive(Debug, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Caller {
     pub(crate) user: Bytes,
     /// Its CLIENT INFO line, for ACL LOG.

@@ -255,6 +255,13 @@ impl<T: AsRef<Ticket>> WaitQueue<T> {
         self.congestion = None;
     }
 
+    /// Takes `time` off the work of the turns so far, because they have only waited for that long.
+    pub(crate) fn excuse_wait(&mut self, time: Duration) {
+        if let Some(congestion) = &mut self.congestion {
+            congestion.work_time = congestion.work_time.saturating_sub(time);
+        }
+    }
+
     pub(crate) fn status(&self) -> QueueStatus {
         let has_lasted = |congestion: &Congestion| {
             congestion.last_seen >= congestion.began + REPORT_AFTER && !congestion.has_ended()

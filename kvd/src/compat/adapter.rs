@@ -100,6 +100,12 @@ impl<S: Service> Host for Adapter<S> {
         .await
     }
 
+    fn commit_time(&self) -> Duration {
+        self.0
+            .as_node()
+            .map_or(Duration::ZERO, |node| node.commit_time())
+    }
+
     fn has_recent_majority(&self) -> bool {
         self.0
             .as_node()

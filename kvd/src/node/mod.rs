@@ -176,6 +176,12 @@ impl Node {
         self.serving()?.proposer.propose(group).await
     }
 
+    /// The least time of a commit, as it was measured during the last writes.
+    pub(crate) fn commit_time(&self) -> Duration {
+        self.serving()
+            .map_or(Duration::ZERO, |services| services.proposer.commit_time())
+    }
+
     /// Whether a commit or a round has just shown that a majority answers.
     pub(crate) fn has_recent_majority(&self) -> bool {
         self.serving().is_ok_and(|services| {

@@ -10,7 +10,7 @@
 //!         | author u64                                 with flag 16 only
 //!         | length u32 | user | length u32 | client    with flag 32 only
 //!         | grant u64                                  with flag 64 only
-//!         | length u32 | step mark u8*                 with flag 8 only
+//!         | length u32 | step mark u8* | details       with flag 8 only; see `steps`
 //!         | preconditions u32 | (key length u32 | key | WATCH token u64)*
 //!         | commands u32 | command*
 //! command = arguments u32 | (length u32 | bytes)*
@@ -27,7 +27,7 @@ use kvd_core::keyspace::{Db, Limits};
 pub use kvd_core::level::FEATURE_LEVEL;
 
 use super::codec::{Malformed, Reader};
-use super::steps::StepMarks;
+use super::steps::{Sender, StepMarks};
 use super::types::NodeId;
 use crate::access::Caller;
 use crate::admission::Ticket;
@@ -250,6 +250,35 @@ impl Group {
             commands: builder.commands.into(),
             caller: None,
             ..self.clone()
+        }
+    }
+
+    /// Keeps only the first `len` commands. The caller shortens the marks.
+    pub(crate) fn truncate(&mut self, len: usize) {
+        let mut commands = self.commands();
+        let mut args = Vec::new();
+        for _ in 0..len {
+            commands
+                .next_into(&mut args)
+                .expect("this node has encoded it");
+        }
+        let bytes = self.commands.len() - commands.rest.len();
+        self.command_count -= commands.left;
+        self.commands.truncate(bytes);
+    }
+
+    /// The clients of a batch that has several.
+    #[inline]
+    pub(crate) fn senders(&self) -> &[Sender] {
+        self.steps.as_ref().map_or(&[], StepMarks::senders)
+    }
+
+    /// The client whose permissions limit the script at `position`.
+    pub(crate) fn caller_of(&self, position: usize) -> Option<&Caller> {
+        let steps = self.steps.as_ref();
+        match steps.and_then(|steps| steps.sender_of(position)) {
+            Some(sender) => sender.caller.as_ref(),
+            None => self.caller.as_deref(),
         }
     }
 

@@ -42,6 +42,8 @@ pub trait Host: Send + Sync + 'static {
     async fn propose(&self, group: Group) -> Proposed;
     /// Whether a commit or a round of the read barrier has just shown that a majority answers.
     fn has_recent_majority(&self) -> bool;
+    /// The least time of a commit: a sync and a round trip.
+    fn commit_time(&self) -> Duration;
 
     /// A consistent view at the freshness of `level`. A local view includes at least entry `after`.
     async fn read(&self, level: Consistency, after: u64) -> Result<Reading, Reply>;
@@ -238,6 +240,7 @@ impl Host for Node {
         fn hang() -> Option<Hang>;
         fn has_failing_links() -> bool;
         fn has_recent_majority() -> bool;
+        fn commit_time() -> Duration;
         fn feature_level() -> u16;
         fn set_backend_option(option: &str) -> Result<(), String>;
         fn client_capacity() -> usize;

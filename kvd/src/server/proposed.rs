@@ -36,6 +36,8 @@ pub enum Extent {
     Part,
     /// Those before a large read, or before a script whose message would overtake a PUBLISH.
     BeforeLeftOutStep,
+    /// Those before a step that would pass a woken worker.
+    BeforeWaiters,
 }
 
 /// Why the commands of a batch, whether it reads or writes, have no replies of their own.
@@ -55,6 +57,8 @@ pub enum BatchError {
     Overloaded,
     /// It begins with a blocking pop, which its client's close has kept out of the log.
     Withdrawn,
+    /// It was held when its client closed, so more of the connection's steps can share it now.
+    Recalled,
     /// Any other error. Its prefix says whether the batch may have been executed.
     Other(Reply),
 }
@@ -100,6 +104,7 @@ impl Proposed {
             BatchOutcome::Executed(replies) => (Extent::Whole, replies),
             BatchOutcome::ExecutedInPart(replies) => (Extent::Part, replies),
             BatchOutcome::LeftOutStep(replies) => (Extent::BeforeLeftOutStep, replies),
+            BatchOutcome::BeforeWaiters(replies) => (Extent::BeforeWaiters, replies),
             BatchOutcome::Aborted => return skipped(BatchError::Aborted),
             BatchOutcome::Misplaced => return skipped(BatchError::Misplaced),
             // The host should have proposed it again.
@@ -149,7 +154,7 @@ impl BatchError {
         match self {
             BatchError::Aborted => Reply::NullArray,
             BatchError::Misplaced => try_again(),
-            BatchError::Overloaded => outcome::overloaded(),
+            BatchError::Overloaded | BatchError::Recalled => outcome::overloaded(),
             BatchError::Withdrawn => outcome::withdrawn(),
             BatchError::UserChanged => outcome::user_changed(),
             BatchError::DiskFull(reply) | BatchError::Busy(reply) | BatchError::Other(reply) => {

@@ -110,6 +110,8 @@ pub(crate) struct Request {
     pub(super) is_tracked: bool,
     /// It is a blocking pop that may be tried together with the commands behind it.
     pub(super) is_attempt: bool,
+    /// It is a WAIT for no more replicas than every commit has.
+    pub(super) is_met_by_commit: bool,
 }
 
 impl Request {

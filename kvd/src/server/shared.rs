@@ -99,6 +99,7 @@ impl Shared {
             clients.clone(),
             admission.clone(),
             scripts.clone(),
+            blocked.clone(),
         ));
         let writer = Arc::new(Writer::new(host.clone(), blocked.clone(), departed.clone()));
         let replies = Arc::new(ReplyStore::new(node.reply_spool, admission.clone()));

@@ -1,6 +1,7 @@
 //! Turns a client's requests into a command batch, and proposes it.
 
-use std::sync::Arc;
+use std::ops::ControlFlow;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use derive_new::new;
@@ -8,13 +9,12 @@ use kvd_core::keyspace::Db;
 use kvd_core::level::{DATA_TYPES_LEVEL, DOCUMENTS_LEVEL};
 use kvd_core::resp::Reply;
 
-use super::blocked::BlockedClients;
-use super::clients::ClientEntry;
-use super::departed::{DepartedClients, Turn};
+use super::blocked::{BlockedClients, Pusher, Yields};
+use super::departed::{DepartedClients, Remainder, Submission, Turn};
 use super::host::Host;
 use super::proposed::{BatchError, Extent, Proposed};
 use super::request::Request;
-use super::session::{Session, Watched};
+use super::session::{Arrival, Session, Watched};
 use crate::admission::WorkClass;
 use crate::outcome;
 use crate::raft::apply::scripts::rehearsal::has_scripts;
@@ -28,6 +28,45 @@ pub(super) enum Division {
     BetweenCommands,
     /// The batch marks its steps, which needs feature level 12.
     BetweenSteps,
+}
+
+impl Division {
+    /// The mark of the command at `position`, also in a batch that has `steps` only by its division.
+    pub(super) fn mark(self, steps: Option<&StepMarks>, position: usize) -> StepMark {
+        match steps {
+            Some(steps) => steps.at(position),
+            None if position == 0 || self != Division::Forbidden => StepMark::Begins,
+            None => StepMark::Continues,
+        }
+    }
+}
+
+/// How a connection proposes some of its steps.
+pub(super) struct ProposalForm {
+    pub(super) division: Division,
+    pub(super) remainder: Remainder,
+    /// See [`Group::is_heavy`].
+    pub(super) is_heavy: bool,
+    /// How long the requests have waited for their memory.
+    pub(super) waited: Duration,
+}
+
+/// The steps of one connection.
+struct OwnSteps<'s> {
+    division: Division,
+    marks: Option<StepMarks>,
+    arrival: &'s Arrival,
+}
+
+impl Pusher for OwnSteps<'_> {
+    fn step_at(&self, position: usize) -> Option<u64> {
+        let mark = self.division.mark(self.marks.as_ref(), position);
+        (position == 0 || mark != StepMark::Continues).then_some(self.arrival.ticket())
+    }
+
+    fn yields(&self) -> &Mutex<Yields> {
+        &self.arrival.yields
+    }
 }
 
 /// A request with its place in a command batch.
@@ -54,28 +93,25 @@ impl Writer {
         watched: &Watched,
     ) -> Result<Vec<Reply>, BatchError> {
         let logged = one_step(requests);
-        let proposed = self.propose(
-            session,
-            &logged,
-            watched,
-            Division::Forbidden,
-            false,
-            Duration::ZERO,
-        );
+        let form = ProposalForm {
+            division: Division::Forbidden,
+            remainder: Remainder::Writes,
+            is_heavy: false,
+            waited: Duration::ZERO,
+        };
+        let proposed = self.propose(session, &logged, watched, form);
         proposed.await.map(|(_, replies)| replies)
     }
 
-    /// Returns the replies of the requests that were executed. For `is_heavy`, see [`Group::is_heavy`].
-    /// They have already `waited` for their memory.
+    /// Returns the replies of the requests that were executed.
     pub(super) async fn propose(
         &self,
         session: &mut Session,
         logged: &[LoggedRequest<'_>],
         watched: &Watched,
-        division: Division,
-        is_heavy: bool,
-        waited: Duration,
+        form: ProposalForm,
     ) -> Result<(Extent, Vec<Reply>), BatchError> {
+        let division = form.division;
         if session.entry.cancellation.is_cancelled() {
             return Err(BatchError::Overloaded);
         }
@@ -84,12 +120,12 @@ impl Writer {
         group.grant = logged[0].request.grant;
         group.author = session.tracker.author();
         group.caller = session.script_caller(requests(logged));
-        group.is_heavy = is_heavy;
+        group.is_heavy = form.is_heavy;
         group.is_attempt = logged[0].mark == StepMark::BeginsAttempt;
         let mut ticket = session
             .entry
             .ticket(WorkClass::of_bytes(group.bytes()), group.bytes());
-        ticket.arrived -= waited;
+        ticket.arrived -= form.waited;
         group.ticket = Some(ticket);
         // A tracking client's scripts add a reply, which only its place distinguishes from a command's.
         if division != Division::Forbidden
@@ -100,8 +136,7 @@ impl Writer {
             group.set_divisible();
         }
         let commands = group.len();
-        let writes = requests(logged).filter(|request| request.spec.is_write());
-        let proposed = self.submit(&session.entry, group, writes.count()).await;
+        let proposed = self.submit(session, group, division, form.remainder).await;
         session.record_write(proposed.index());
         let (extent, mut replies) = match proposed {
             Proposed::Executed {
@@ -120,35 +155,65 @@ impl Writer {
                 (0..commands).map(|position| selects.binary_search(&position).is_ok());
             replies.retain(|_| is_select.next() == Some(false));
         }
-        if self.blocked.awaited().any() {
-            let requests: Vec<&Request> = requests(logged).collect();
-            Box::pin(
-                self.blocked
-                    .yield_after_write(&requests, session.last_write()),
-            )
-            .await;
-        }
         Ok((extent, replies))
     }
 
-    /// Proposes a batch with this many `writes`, after the earlier writes of closed connections. A
-    /// blocking pop also needs a majority that has just answered.
-    pub(super) async fn submit(
+    /// Proposes a blocking command that runs alone.
+    pub(super) async fn submit_pop(&self, session: &Session, group: Group) -> Proposed {
+        let remainder = Remainder::Writes;
+        match self
+            .admit(session, group, Division::Forbidden, remainder)
+            .await
+        {
+            ControlFlow::Continue(group) => self.host.propose(group).await,
+            ControlFlow::Break(proposed) => proposed,
+        }
+    }
+
+    async fn submit(
         &self,
-        client: &Arc<ClientEntry>,
-        mut group: Group,
-        writes: usize,
+        session: &Session,
+        group: Group,
+        division: Division,
+        remainder: Remainder,
     ) -> Proposed {
+        let group = match self.admit(session, group, division, remainder).await {
+            ControlFlow::Continue(group) => group,
+            ControlFlow::Break(proposed) => return proposed,
+        };
+        let steps = OwnSteps {
+            division,
+            marks: group.steps.clone(),
+            arrival: &session.arrival,
+        };
+        self.blocked.propose(group, &steps).await
+    }
+
+    /// Waits for the earlier writes of closed connections, which may take the batch along. A blocking pop
+    /// also needs a majority that has just answered.
+    async fn admit(
+        &self,
+        session: &Session,
+        mut group: Group,
+        division: Division,
+        remainder: Remainder,
+    ) -> ControlFlow<Proposed, Group> {
         if self.departed.any() {
-            match Box::pin(self.departed.wait_for_turn(client, group, writes)).await {
+            let submission = Submission {
+                group,
+                division,
+                remainder,
+                arrival: session.arrival.ticket(),
+            };
+            match Box::pin(self.departed.wait_for_turn(&session.entry, submission)).await {
                 Turn::Propose(same) => group = *same,
-                Turn::Ended(proposed) => return proposed,
+                Turn::Ended(proposed) => return ControlFlow::Break(proposed),
             }
         }
         if group.is_attempt && !Box::pin(self.host.confirm_majority()).await {
-            return Proposed::Failed(outcome::cluster_down().into());
+            return ControlFlow::Break(Proposed::Failed(outcome::cluster_down().into()));
         }
-        self.host.propose(group).await
+        ControlFlow::Continue(group)
     }
 }
 

@@ -75,8 +75,9 @@ fn run_between_writes(node: &Node, spec: &Spec, args: &Arguments) {
     client
         .send_raw(&[&write[..], &command, &write].concat())
         .unwrap();
-    client.split_writer().shutdown(Shutdown::Write).unwrap();
+    // Fewer commands end the batch of a closed connection, so the first write comes before the close.
     assert_eq!(client.receive().unwrap(), Reply::Ok, "{}", spec.name);
+    client.split_writer().shutdown(Shutdown::Write).unwrap();
     while client.receive().is_ok() {}
 }
 

@@ -17,4 +17,5 @@ pub(super) mod sort;
 pub(super) mod sorted_set;
 pub(crate) mod stream;
 pub(super) mod string;
+pub mod supply;
 pub mod wait_queue;

@@ -2,13 +2,18 @@
 
 use bytes::Bytes;
 
+use crate::command::args::integer;
 use crate::command::table::key_flags::KeyFlags;
 use crate::command::{Flags, Role, Spec};
 use crate::keyspace::Db;
 use crate::keyspace::types::stream::Id;
+use crate::{wire_enum, wire_struct};
+
+/// A TTL of this length outlasts the time that a woken waiter gets for its pop.
+const LONG_TTL_MS: i64 = 60_000;
 
 /// What a waiter wants from a key.
-#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Interest {
     List,
     SortedSet,
@@ -31,12 +36,23 @@ impl Interest {
 
 /// Names the waiters with one interest in one key. If the key has nothing for the oldest, it has
 /// nothing for the others.
-#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Queue {
     pub db: Db,
     pub key: Bytes,
     pub interest: Interest,
 }
+
+wire_struct!(Queue { db, key, interest });
+wire_enum!(Interest {
+    1 => List,
+    2 => SortedSet,
+    3 => Entries(after),
+    4 => Group(name),
+    5 => Claim(name, idle_ms),
+    6 => StoredReply,
+});
+wire_struct!(Id { ms, sequence });
 
 /// The column for how a write can serve a waiter, where the flags of its keys do not say so.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -89,6 +105,25 @@ fn key_use(spec: &Spec, args: &[&[u8]], flags: KeyFlags) -> KeyUse {
 fn may_trim(args: &[&[u8]]) -> bool {
     args.iter()
         .any(|arg| arg.eq_ignore_ascii_case(b"MAXLEN") || arg.eq_ignore_ascii_case(b"MINID"))
+}
+
+/// Whether a command does nothing but give its key a TTL of minutes, or more.
+pub fn sets_long_ttl(spec: &Spec, args: &[&[u8]]) -> bool {
+    let ttl = || args.get(2).and_then(|ttl| integer(ttl).ok());
+    let unit_ms = spec.behaviour().ttl_unit_ms;
+    let ttl_ms = unit_ms.and_then(|unit_ms| ttl()?.checked_mul(unit_ms.into()));
+    ttl_ms.is_some_and(|ttl_ms| ttl_ms >= LONG_TTL_MS)
+}
+
+/// Whether a command may remove elements, and otherwise at most adds some. It returns none.
+pub fn is_trim(spec: &Spec, args: &[&[u8]]) -> bool {
+    if spec.behaviour().serves == Some(Serves::ByAppending) {
+        return may_trim(args);
+    }
+    let mut keys = spec.keys_with_flags(args);
+    keys.next()
+        .is_some_and(|(_, flags)| flags == KeyFlags::TRIM)
+        && keys.next().is_none()
 }
 
 /// Whether a command's keys may be in any database.

@@ -22,6 +22,8 @@ pub(crate) struct Behaviour {
     pub(crate) level_by_args: Option<Hook<fn(&[&[u8]]) -> u16>>,
     pub(crate) blocking: Option<Form>,
     pub(crate) serves: Option<Serves>,
+    /// It only gives its key the TTL of its second argument, which counts this many milliseconds.
+    pub(crate) ttl_unit_ms: Option<u16>,
     script: Option<ScriptOperation>,
     /// The function of a read that is never logged.
     pub(crate) query: Option<Hook<QueryFn>>,
@@ -81,6 +83,7 @@ impl Behaviour {
         level_by_args: None,
         blocking: None,
         serves: None,
+        ttl_unit_ms: None,
         script: None,
         query: None,
         channels: Channels::None,
@@ -128,6 +131,11 @@ impl Spec {
 
     pub(crate) const fn serves(mut self, serves: Serves) -> Spec {
         self.flags.traits.behaviour.serves = Some(serves);
+        self
+    }
+
+    pub(crate) const fn sets_ttl(mut self, unit_ms: u16) -> Spec {
+        self.flags.traits.behaviour.ttl_unit_ms = Some(unit_ms);
         self
     }
 

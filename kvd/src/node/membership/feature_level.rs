@@ -12,7 +12,9 @@ use std::time::Duration;
 use derive_new::new;
 use kvd_core::keyspace::Db;
 use kvd_core::keyspace::collection::ENGINE_VALUE_BYTES;
-use kvd_core::level::{DATA_TYPES_LEVEL, DOCUMENTS_LEVEL, FEATURE_LEVEL, FIRST_LEVEL, STEPS_LEVEL};
+use kvd_core::level::{
+    DATA_TYPES_LEVEL, DOCUMENTS_LEVEL, FEATURE_LEVEL, FIRST_LEVEL, STEP_DETAILS_LEVEL, STEPS_LEVEL,
+};
 use kvd_core::lock::Locked as _;
 use kvd_core::resp::{Reply, refusal};
 use kvd_core::{command, storage};
@@ -27,6 +29,7 @@ use crate::node::write::Proposer;
 use crate::raft::NodeId;
 use crate::raft::apply::entries::batch::logged_row;
 use crate::raft::entry::Group;
+use crate::raft::steps::StepMarks;
 
 /// How often members are asked for their offers, while the level can still rise.
 const SURVEY_INTERVAL: Duration = Duration::from_secs(1);
@@ -75,6 +78,9 @@ impl Levels {
         }
         if group.steps.is_some() {
             self.require_level("exec", STEPS_LEVEL)?;
+        }
+        if group.steps.as_ref().is_some_and(StepMarks::has_details) {
+            self.require_level("exec", STEP_DETAILS_LEVEL)?;
         }
         if group.is_divisible() {
             self.require_level("ft.create", DOCUMENTS_LEVEL)?;

@@ -87,7 +87,7 @@ impl Appender {
         let users = self.access.directory().users;
         let (jobs, outdated): (Vec<_>, Vec<_>) = jobs
             .into_iter()
-            .partition(|job| job.grant.is_none_or(|grant| users.has_grant(grant)));
+            .partition(|job| job.grants().all(|grant| users.has_grant(grant)));
         reject(outdated, &outcome::user_changed());
         let (mut jobs, full): (Vec<_>, Vec<_>) = jobs
             .into_iter()
@@ -123,6 +123,9 @@ impl Appender {
             result = prepared
                 .computed
                 .map(|computed| (computed, prepared.index, took));
+        }
+        for steps in groups.iter_mut().filter_map(|group| group.steps.as_mut()) {
+            steps.remove_users();
         }
         let size = groups.iter().map(Group::bytes).sum();
         let encode = move || entry::encode_with_header(header, &groups);

@@ -87,6 +87,13 @@ impl Job {
         (job, outcome)
     }
 
+    /// The versions of the users that have allowed its commands.
+    pub(super) fn grants(&self) -> impl Iterator<Item = u64> {
+        let senders = self.group.senders().iter();
+        let of_senders = senders.filter_map(|sender| sender.grant);
+        self.grant.into_iter().chain(of_senders)
+    }
+
     pub(super) fn finish(self, outcome: Outcome) {
         // The client may have disconnected.
         drop(self.done.send(outcome));

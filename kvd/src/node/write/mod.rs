@@ -280,6 +280,11 @@ impl Proposer {
         self.scripts.wait_for_running().await
     }
 
+    /// The least time of a commit: a sync and a round trip.
+    pub(super) fn commit_time(&self) -> Duration {
+        self.distance.commit_time()
+    }
+
     /// Measures the link to the other members until the node stops.
     pub(super) async fn run_distance(self: Arc<Self>) {
         self.distance.run().await;

@@ -2,7 +2,8 @@
 //!
 //! Waiters are not replicated: the log holds only attempts, which never wait. A connection takes a
 //! [`Ticket`], reads its keys, and waits if they have nothing. Applied changes signal the keys, and
-//! the `dispatcher` serves the oldest waiters.
+//! the `dispatcher` serves the oldest waiters. The batches of pushers get numbers from the same
+//! sequence, which show the waiters that were there before them.
 //!
 //! An attempt in the log takes its element even if its client has gone. It is therefore proposed only
 //! for a committed element, just after a majority has answered, and can be withdrawn until its append.
@@ -10,11 +11,15 @@
 mod attempt;
 mod dispatcher;
 mod plan;
+mod pusher;
 mod timers;
 mod waiter;
 mod woken;
+mod yields;
 
 use std::collections::BTreeMap;
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::SeqCst;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -28,14 +33,13 @@ use kvd_core::keyspace::Db;
 use kvd_core::level::STEPS_LEVEL;
 use kvd_core::lock::Locked as _;
 use tokio::sync::oneshot;
-use tokio::time::Instant;
 
 use self::dispatcher::RunningRound;
+pub(super) use self::pusher::Pusher;
 pub(super) use self::waiter::{Recheck, Served, Waiter};
-pub(super) use self::woken::WokenKeys;
+pub(super) use self::yields::Yields;
 use super::clients::Clients;
 use super::host::Host;
-use super::request::Request;
 use super::settings::LiveSettings;
 use crate::access::Access;
 use crate::env::{self, Env};
@@ -61,11 +65,25 @@ pub(crate) struct BlockedClients {
     env: Env,
     #[new(default)]
     state: Mutex<Places>,
+    #[new(default)]
+    last_ticket: AtomicU64,
 }
 
 impl BlockedClients {
     pub(super) fn awaited(&self) -> &AwaitedKeys {
         self.host.audience().awaited()
+    }
+
+    /// The number for a batch that begins or resumes now.
+    pub(super) fn next_ticket(&self) -> u64 {
+        self.last_ticket.fetch_add(1, SeqCst) + 1
+    }
+
+    /// The lowest ticket of all waiters that `is_wanted`.
+    fn oldest_ticket(&self, is_wanted: impl Fn(u64) -> bool) -> Option<u64> {
+        let state = self.state.locked();
+        let mut tickets = state.places.keys().copied();
+        tickets.find(|ticket| is_wanted(*ticket))
     }
 
     /// Whether a local view may start an attempt. The barrier is also what reports a hung disk and a
@@ -97,24 +115,6 @@ impl BlockedClients {
                 return Some((queued, place.waiter.clone()));
             }
             after = queued.ticket;
-        }
-    }
-
-    /// As in Redis, the clients that a write unblocks come before the writer's next command. `index`
-    /// is the entry of `requests`.
-    pub(super) async fn yield_after_write(&self, requests: &[&Request], index: u64) {
-        if WokenKeys::new(self).signal(requests, index) {
-            let _ = tokio::time::timeout(YIELD_TIME_MAX, self.yield_to_waiters()).await;
-        }
-    }
-
-    /// Goes on yielding if the write that `began` then may have reached [`YIELD_TIME_MAX`]. The next
-    /// step of its pipeline could remove the job, so that waits as long as an attempt can take.
-    pub(super) async fn finish_yield(&self, began: Instant) {
-        if began.elapsed() >= YIELD_TIME_MAX {
-            let settings = self.settings.get();
-            let patience = settings.hold + settings.write_timeout;
-            let _ = tokio::time::timeout(patience, self.yield_to_waiters()).await;
         }
     }
 
@@ -150,7 +150,6 @@ impl BlockedClients {
 
 #[derive(Default)]
 struct Places {
-    last_ticket: u64,
     /// By ticket. `None` while the connection is still reading its keys.
     places: BTreeMap<u64, Option<Place>>,
     /// The number of the dispatcher's latest round.
@@ -177,13 +176,17 @@ pub(super) struct Ticket {
 }
 
 impl Ticket {
-    pub(super) fn take(blocked: &Arc<BlockedClients>, command: &Blocking, db: Db) -> Self {
+    /// `number` is that of the command's batch.
+    pub(super) fn take(
+        blocked: &Arc<BlockedClients>,
+        number: u64,
+        command: &Blocking,
+        db: Db,
+    ) -> Self {
         let mut keys = command.awaited_keys(db);
         // `WokenKeys` looks only at registered keys.
         keys.extend(command.destination().map(|key| (db, key.clone())));
         let mut state = blocked.state.locked();
-        state.last_ticket += 1;
-        let number = state.last_ticket;
         state.places.insert(number, None);
         let had_dispatcher = std::mem::replace(&mut state.has_dispatcher, true);
         drop(state);

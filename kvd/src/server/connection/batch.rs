@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 
-use kvd_core::command::{Action, Batching, Flags};
+use kvd_core::command::{Action, Batching, Effect, Flags};
 use kvd_core::resp::Reply;
 
 use crate::admission::limits::BATCH_BYTES_MAX;
@@ -105,6 +105,11 @@ impl BatchStep {
         }
     }
 
+    /// Whether it is a WAIT or a WAITAOF.
+    pub(super) fn is_wait(&self) -> bool {
+        matches!(self, BatchStep::Local(_, Some(action)) if awaited_replicas(action).is_some())
+    }
+
     /// Its PUBLISH and SPUBLISH requests.
     pub(super) fn messages(&self) -> impl Iterator<Item = &Request> {
         let publishes = Flags::PUBSUB.with(Flags::MAY_REPLICATE);
@@ -144,11 +149,21 @@ impl BatchStep {
             BatchStep::Reply(_) | BatchStep::Command(_) => false,
             BatchStep::Blocking(_) => true,
             BatchStep::Local(request, action) => {
-                request.spec.batching() != Batching::Joins
+                request.spec.batching() != Batching::Joins && !request.is_met_by_commit
                     || matches!(action.as_deref(), Some(Action::ConstantReply))
             }
             BatchStep::Transaction(transaction) => transaction.runs_alone,
         }
+    }
+}
+
+/// The replicas that a WAIT or a WAITAOF asks for.
+pub(super) fn awaited_replicas(action: &Action) -> Option<u64> {
+    match action {
+        Action::Effect(Effect::Wait { replicas, .. }) | Action::WaitAof { replicas, .. } => {
+            Some(*replicas)
+        }
+        _ => None,
     }
 }
 

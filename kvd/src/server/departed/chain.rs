@@ -3,66 +3,34 @@
 //! As separate batches, writes to one key would need a commit each, because apply may defer a batch
 //! and execute the next. It cuts a single batch only between steps, so that keeps their order.
 //!
-//! The commands between two possible cuts share the limits of a batch, so one client could use up
-//! another's. Below [`STEPS_LEVEL`] a batch cannot mark its steps, and chains are therefore shorter.
+//! Each write becomes a [`Sender`] with its own user, limits, watched keys and tracking, so any write may
+//! follow any other. Earlier feature levels lack senders; see `older_levels`.
 
 use std::pin::pin;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 
+use bytes::Bytes;
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
-use kvd_core::command;
+use kvd_core::command::{self, Role};
 use kvd_core::keyspace::Db;
-use kvd_core::level::{DOCUMENTS_LEVEL, STEPS_LEVEL};
+use kvd_core::level::{STEP_DETAILS_LEVEL, STEPS_LEVEL};
+use kvd_core::lock::Locked as _;
 use kvd_core::resp::Reply;
 
+use super::older_levels::SharedFields;
 use super::{HeldWrite, Turn};
-use crate::access::Caller;
-use crate::admission::limits::LARGE_BYTES;
+use crate::admission::limits::BATCH_BYTES_MAX;
 use crate::admission::{Cancellation, Ticket, WorkClass};
 use crate::push::ScriptReads;
-use crate::raft::apply::scripts::rehearsal::has_scripts;
 use crate::raft::entry::{Group, GroupBuilder, Rule};
-use crate::raft::steps::{StepMark, StepMarks};
+use crate::raft::steps::{Sender, StepMark, StepMarksBuilder};
+use crate::server::blocked::{BlockedClients, Pusher, Yields};
 use crate::server::host::Host;
 use crate::server::proposed::{BatchError, Extent, Proposed};
 
-/// As many as a connection's own batch has.
-const COMMANDS_MAX: usize = 1024;
-
-/// The most writes in a chain that may have to execute whole.
-const UNCUT_WRITES_MAX: usize = 8;
-
-/// What a chain has to know about the commands of a batch.
-#[derive(Clone, Copy)]
-pub(super) struct Chainable {
-    has_scripts: bool,
-    has_select: bool,
-}
-
-impl Chainable {
-    /// `None` unless the batch means the same as a part of a longer one.
-    pub(super) fn of(group: &Group) -> Option<Self> {
-        if group.is_attempt
-            || group.is_heavy
-            || group.author.is_some()
-            || group.has_preconditions()
-            || group.len() > COMMANDS_MAX
-        {
-            return None;
-        }
-        let mut has_select = false;
-        let mut commands = group.commands();
-        let mut args = Vec::new();
-        while let Ok(true) = commands.next_into(&mut args) {
-            has_select |= command::lookup(&args).is_ok_and(|spec| spec.is(command::Role::Select));
-        }
-        Some(Chainable {
-            has_scripts: has_scripts([group]),
-            has_select,
-        })
-    }
-}
+/// As many as the batches of open connections have in one entry.
+const COMMANDS_MAX: usize = 8192;
 
 struct Link {
     write: HeldWrite,
@@ -76,26 +44,43 @@ pub(super) struct Chain {
     links: Vec<Link>,
     commands: usize,
     bytes: usize,
+    bytes_max: usize,
+    is_full: bool,
     /// The database after the last write, if that is known.
     selected: Option<Db>,
-    /// It can be cut after any command, without step marks.
-    is_divisible: bool,
-    has_scripts: bool,
-    /// That of the first script. All others have the same user.
-    caller: Option<Arc<Caller>>,
+    /// `None` if the writes are senders.
+    shared: Option<SharedFields>,
+}
+
+/// The steps of an encoded chain.
+struct ChainedSteps<'y> {
+    /// See [`Pusher::step_at`].
+    tickets: Vec<Option<u64>>,
+    yields: &'y Mutex<Yields>,
+}
+
+impl Pusher for ChainedSteps<'_> {
+    fn step_at(&self, position: usize) -> Option<u64> {
+        self.tickets[position]
+    }
+
+    fn yields(&self) -> &Mutex<Yields> {
+        self.yields
+    }
 }
 
 impl Chain {
-    pub(super) fn new(level: u16) -> Self {
+    pub(super) fn new(host: &dyn Host) -> Self {
+        let level = host.feature_level();
         Chain {
             level,
             links: Vec::new(),
             commands: 0,
             bytes: 0,
+            bytes_max: BATCH_BYTES_MAX.min(host.limits().group_bytes_max),
+            is_full: false,
             selected: None,
-            is_divisible: level >= DOCUMENTS_LEVEL,
-            has_scripts: false,
-            caller: None,
+            shared: (level < STEP_DETAILS_LEVEL).then(|| SharedFields::new(level)),
         }
     }
 
@@ -103,51 +88,35 @@ impl Chain {
         self.links.is_empty()
     }
 
-    pub(super) fn admits(&self, group: &Group, traits: Chainable) -> bool {
-        let Some(first) = self.links.first() else {
+    /// Whether it has refused a write for its size.
+    pub(super) fn is_full(&self) -> bool {
+        self.is_full
+    }
+
+    /// Whether `group` may be the next write. Any may be the first.
+    pub(super) fn admits(&mut self, group: &Group) -> bool {
+        if self.is_empty() {
             return true;
-        };
-        let user = |caller: &Option<Arc<Caller>>| caller.as_ref().map(|caller| caller.user.clone());
-        if self.has_scripts && traits.has_scripts && user(&self.caller) != user(&group.caller) {
-            return false;
         }
-        (self.level >= STEPS_LEVEL || self.admits_unmarked(group, traits))
-            && first.write.group.grant == group.grant
-            && self.commands + group.len() <= COMMANDS_MAX
-            && self.bytes + group.bytes() < LARGE_BYTES
-    }
-
-    fn admits_unmarked(&self, group: &Group, traits: Chainable) -> bool {
-        // A connection may have seen the level rise first.
-        if group.steps.is_some() || self.links[0].write.group.steps.is_some() {
-            return false;
-        }
-        let is_short = self.links.len() < UNCUT_WRITES_MAX;
-        if self.has_scripts || traits.has_scripts {
-            // A leader before release 0.7.0 does not cut a batch for the time of its scripts.
-            is_short && self.stays_divisible(group)
-        } else {
-            is_short || self.stays_divisible(group)
-        }
-    }
-
-    fn stays_divisible(&self, group: &Group) -> bool {
-        self.is_divisible && !self.needs_select(group) && (group.len() == 1 || group.is_divisible())
+        let fits = self.commands + group.len() <= COMMANDS_MAX
+            && self.bytes + group.bytes() <= self.bytes_max;
+        self.is_full |= !fits;
+        let needs_select = self.needs_select(group);
+        let shared = self.shared.as_ref();
+        fits && shared.is_none_or(|shared| shared.admits(group, needs_select))
     }
 
     fn needs_select(&self, group: &Group) -> bool {
-        !self.links.is_empty() && self.selected != Some(group.db)
+        !self.is_empty() && self.selected != Some(group.db)
     }
 
-    pub(super) fn push(&mut self, write: HeldWrite, traits: Chainable) {
-        let group = &write.group;
+    pub(super) fn push(&mut self, write: HeldWrite) {
+        let group = &write.batch.group;
         let needs_select = self.needs_select(group);
-        self.is_divisible = self.stays_divisible(group);
-        self.selected = (!traits.has_select).then_some(group.db);
-        if traits.has_scripts && !self.has_scripts {
-            self.has_scripts = true;
-            self.caller = group.caller.clone();
+        if let Some(shared) = &mut self.shared {
+            shared.add(group, needs_select);
         }
+        self.selected = (!has_select(group)).then_some(group.db);
         self.commands += group.len() + usize::from(needs_select);
         self.bytes += group.bytes();
         self.links.push(Link {
@@ -157,20 +126,27 @@ impl Chain {
     }
 
     /// Gives the writes their outcomes. Returns those that were not executed, and must be held again.
-    pub(super) async fn propose(mut self, host: &dyn Host) -> Vec<HeldWrite> {
+    pub(super) async fn propose(
+        mut self,
+        blocked: &BlockedClients,
+        yields: &Mutex<Yields>,
+    ) -> Vec<HeldWrite> {
         if self.links.len() == 1 {
             self.links.remove(0).write.release();
             return Vec::new();
         }
+        let arrivals = self.links.iter().map(|link| link.write.batch.arrival);
+        yields.locked().forget_before(arrivals.min().unwrap_or(0));
         let clients = Arc::<Cancellation>::default();
         clients.close();
-        let mut batch = self.encode();
+        let (mut batch, tickets) = self.encode();
         batch.ticket = Some(Ticket::new(
-            WorkClass::Short,
+            WorkClass::of_bytes(batch.bytes()),
             batch.bytes(),
             Some(clients.clone()),
         ));
-        let mut proposal = pin!(host.propose(batch));
+        let steps = ChainedSteps { tickets, yields };
+        let mut proposal = pin!(blocked.propose(batch, &steps));
         let (proposed, was_withdrawn) = tokio::select! {
             biased;
             proposed = &mut proposal => (proposed, false),
@@ -187,22 +163,29 @@ impl Chain {
                 ..
             } => self.answer(index, extent, replies),
             Proposed::Failed(BatchError::Other(error)) => {
-                for link in self.links {
-                    link.write.fail(BatchError::Other(error.clone()));
-                }
-                Vec::new()
+                self.fail(|| BatchError::Other(error.clone()))
             }
+            // Each connection checks its own user again, and its write then joins the next chain.
+            Proposed::Failed(BatchError::UserChanged) => self.fail(|| BatchError::UserChanged),
             Proposed::Failed(_) | Proposed::Skipped { .. } => {
                 let mut writes: Vec<_> = self.links.into_iter().map(|link| link.write).collect();
                 if !was_withdrawn {
                     // Nothing was executed, and the cause may concern only one of the writes.
                     for write in &mut writes {
-                        write.chainable = None;
+                        write.may_be_chained = false;
                     }
                 }
                 writes
             }
         }
+    }
+
+    /// Gives all writes an error, so none is left.
+    fn fail(self, error: impl Fn() -> BatchError) -> Vec<HeldWrite> {
+        for link in self.links {
+            link.write.fail(error());
+        }
+        Vec::new()
     }
 
     async fn until_one_is_cancelled(&self) {
@@ -234,12 +217,14 @@ impl Chain {
             if needs_select {
                 replies.next();
             }
-            let own: Vec<_> = replies.by_ref().take(write.group.len()).collect();
-            let extent = if own.len() == write.group.len() || cut == Some(Extent::Whole) {
+            let len = write.batch.group.len();
+            let own: Vec<_> = replies.by_ref().take(len).collect();
+            let extent = if own.len() == len || cut == Some(Extent::Whole) {
                 Some(Extent::Whole)
             } else {
+                // Only a step that is left out needs its connection before it can go on.
                 cut.take()
-                    .filter(|extent| *extent != Extent::Part || !own.is_empty())
+                    .filter(|extent| *extent == Extent::BeforeLeftOutStep || !own.is_empty())
             };
             match extent {
                 Some(extent) => drop(write.turn.send(Turn::Ended(Proposed::Executed {
@@ -254,18 +239,24 @@ impl Chain {
         unexecuted
     }
 
-    fn encode(&self) -> Group {
+    /// Returns the batch, and [`ChainedSteps::tickets`].
+    fn encode(&self) -> (Group, Vec<Option<u64>>) {
         let mut builder = GroupBuilder::new(Rule::Each);
-        let mut marks = Vec::with_capacity(self.commands);
+        builder.reserve(self.bytes);
+        let mut marks = StepMarksBuilder::default();
+        let mut tickets = Vec::with_capacity(self.commands);
         let mut args = Vec::new();
-        for Link {
-            write,
-            needs_select,
-        } in &self.links
-        {
-            let group = &write.group;
-            if *needs_select {
+        for link in &self.links {
+            let submission = &link.write.batch;
+            let group = &submission.group;
+            if link.needs_select {
+                // It is a step of its own, so that an aborted transaction does not skip it.
                 builder.command(&["SELECT", &group.db.to_string()]);
+                marks.push(StepMark::Begins, false);
+                tickets.push(Some(submission.arrival));
+            }
+            if self.shared.is_none() {
+                marks.details.senders.push(sender(group, builder.len()));
             }
             let mut commands = group.commands();
             for position in 0..group.len() {
@@ -273,26 +264,54 @@ impl Chain {
                     .next_into(&mut args)
                     .expect("this node has encoded it");
                 builder.command(&args);
-                marks.push(match &group.steps {
-                    Some(steps) => steps.at(position),
-                    None if position == 0 || group.is_divisible() => StepMark::Begins,
-                    None => StepMark::Continues,
-                });
-                // A SELECT is in the step of the command that needs it.
-                marks.resize(builder.len(), StepMark::Continues);
+                let mark = submission.division.mark(group.steps.as_ref(), position);
+                let is_watched = match &group.steps {
+                    Some(steps) => steps.is_watched(position),
+                    None => position == 0 && group.has_preconditions(),
+                };
+                marks.push(mark, is_watched);
+                tickets.push((mark != StepMark::Continues).then_some(submission.arrival));
             }
         }
-        let first = &self.links[0].write.group;
         let mut batch = builder.finish();
-        batch.db = first.db;
-        batch.grant = first.grant;
-        batch.caller = self.caller.clone();
+        batch.db = self.links[0].write.batch.group.db;
+        batch.is_heavy = self
+            .links
+            .iter()
+            .any(|link| link.write.batch.group.is_heavy);
         if self.level >= STEPS_LEVEL {
-            batch.steps = Some(StepMarks::new(&marks, None));
-            batch.set_divisible();
-        } else if self.is_divisible {
+            batch.steps = Some(marks.finish());
             batch.set_divisible();
         }
-        batch
+        if let Some(shared) = &self.shared {
+            shared.give_to(&mut batch);
+        }
+        (batch, tickets)
     }
+}
+
+/// The client of `group`, whose commands begin at `position` of a chain.
+fn sender(group: &Group, position: usize) -> Sender {
+    let mut watched = Vec::new();
+    group
+        .preconditions(|key, token| watched.push((Bytes::copy_from_slice(key), token)))
+        .expect("this node has encoded it");
+    Sender {
+        position: position as u64,
+        author: group.author,
+        watched,
+        grant: group.grant,
+        caller: group.caller.as_deref().cloned(),
+    }
+}
+
+fn has_select(group: &Group) -> bool {
+    let mut commands = group.commands();
+    let mut args = Vec::new();
+    while let Ok(true) = commands.next_into(&mut args) {
+        if command::lookup(&args).is_ok_and(|spec| spec.is(Role::Select)) {
+            return true;
+        }
+    }
+    false
 }

@@ -7,11 +7,13 @@
 //!
 //! A batch gets a *place* when it begins, and the input behind it gets one when the client closes. A
 //! write waits only for lower places, so the lowest never waits. The closed connections also form a
-//! queue of admission control, which drops their writes if they are more than the node can soon do.
+//! queue of admission control, which drops their writes if they are more work than the node can soon do.
+//! The time of their commits is no work, because the writes would share one but for this rule.
 
 mod chain;
 mod hangups;
 mod key_set;
+mod older_levels;
 mod order;
 
 use std::collections::BTreeMap;
@@ -28,17 +30,19 @@ use tokio::runtime::Handle;
 use tokio::sync::{Notify, oneshot};
 use tokio::time::{Instant, sleep, sleep_until};
 
-use self::chain::{Chain, Chainable};
+use self::chain::Chain;
 use self::hangups::Hangups;
 pub(super) use self::key_set::KeySet;
 use self::key_set::KeyUnion;
 use self::order::Departure;
 pub(super) use self::order::PendingWrites;
+use super::blocked::{BlockedClients, Yields};
 use super::clients::{ClientEntry, Clients};
 use super::host::Host;
 use super::proposed::{BatchError, Proposed};
 use super::request::Request;
 use super::settings::LiveSettings;
+use super::writes::Division;
 use crate::admission::limits::REVIEW_INTERVAL;
 use crate::admission::{Admission, QueueStatus, Ticket, WaitQueue, WorkClass};
 use crate::env::{self, Stream};
@@ -53,6 +57,9 @@ const LOG_INTERVAL: Duration = Duration::from_secs(1);
 /// Under overload this queue is empty until the next clients time out.
 const CALM_TIME: Duration = Duration::from_secs(3);
 
+/// A commit may take this many times its least time. A follower's needs a further round trip and sync.
+const COMMIT_TIME_FACTOR: u32 = 2;
+
 #[derive(new)]
 pub(crate) struct DepartedClients {
     host: Arc<dyn Host>,
@@ -60,6 +67,10 @@ pub(crate) struct DepartedClients {
     clients: Arc<Clients>,
     admission: Arc<Admission>,
     scripts: Arc<Scripts>,
+    blocked: Arc<BlockedClients>,
+    /// For the waiters, all chains together are one batch.
+    #[new(default)]
+    yields: Mutex<Yields>,
     #[new(value = "Mutex::new(Departures::new())")]
     state: Mutex<Departures>,
     /// The runtime that accepts clients.
@@ -93,17 +104,39 @@ struct Departures {
     /// The batches that were dropped since the last warning, and the last one's error.
     #[new(default)]
     dropped: Option<(u64, String)>,
+    /// The last chain had no room for a further write, so its commit was work.
+    #[new(default)]
+    was_chain_full: bool,
     #[new(default)]
     has_task: bool,
+}
+
+/// The writes that a connection's batch has behind one of its proposals.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Remainder {
+    Nothing,
+    Writes,
+    /// Some may join the proposal once the client has closed.
+    WritesOfOpenClient,
+}
+
+/// A command batch, with what a chain has to know about it.
+pub(super) struct Submission {
+    pub(super) group: Group,
+    pub(super) division: Division,
+    pub(super) remainder: Remainder,
+    /// The ticket that orders its connection's batch among the waiters.
+    pub(super) arrival: u64,
 }
 
 /// A batch that waits for the writes of closed connections.
 struct HeldWrite {
     place: u64,
     keys: KeySet,
-    group: Group,
+    batch: Submission,
     ticket: Ticket,
-    chainable: Option<Chainable>,
+    /// A blocking pop is never chained, nor is a write whose chain has been refused.
+    may_be_chained: bool,
     turn: oneshot::Sender<Turn>,
 }
 
@@ -116,7 +149,7 @@ pub(super) enum Turn {
 
 impl HeldWrite {
     fn release(self) {
-        drop(self.turn.send(Turn::Propose(Box::new(self.group))));
+        drop(self.turn.send(Turn::Propose(Box::new(self.batch.group))));
     }
 
     fn fail(self, error: BatchError) {
@@ -138,10 +171,8 @@ impl DepartedClients {
         requests: impl Iterator<Item = &'r Request>,
     ) {
         let mut keys = std::mem::take(&mut client.writes.locked().batch);
-        let mut count = 0;
         for request in requests.filter(|request| request.spec.is_write()) {
             keys.add(request.spec, &request.args.slices());
-            count += 1;
         }
         let began = Instant::now();
         let mut state = self.state.locked();
@@ -151,7 +182,6 @@ impl DepartedClients {
         writes.place = writes.close_place.unwrap_or(state.last_place);
         writes.began = began;
         writes.batch = keys;
-        writes.batch_writes = count;
     }
 
     /// Changes what a connection has yet to write.
@@ -208,28 +238,20 @@ impl DepartedClients {
         self.any.load(SeqCst) && !planted!("passed_write")
     }
 
-    /// Waits until `group` may be proposed. It has `count` of the writes of its client's batch.
-    pub(super) async fn wait_for_turn(
-        &self,
-        client: &ClientEntry,
-        group: Group,
-        count: usize,
-    ) -> Turn {
+    /// Waits until `batch` may be proposed, or has been proposed in a chain.
+    pub(super) async fn wait_for_turn(&self, client: &ClientEntry, batch: Submission) -> Turn {
+        let group = &batch.group;
         // A script that a pause lets through writes no key, and must not wait for paused writes.
-        if self.clients.pause.holds(true) && has_scripts([&group]) {
-            return Turn::Propose(Box::new(group));
+        if self.clients.pause.holds(true) && has_scripts([group]) {
+            return Turn::Propose(Box::new(batch.group));
         }
-        let (place, keys, is_whole) = {
+        let (place, keys) = {
             let writes = client.writes.locked();
-            (
-                writes.place,
-                writes.batch.clone(),
-                writes.batch_writes == count,
-            )
+            (writes.place, writes.batch.clone())
         };
         let mut wanted = KeyUnion::default();
         wanted.add(&keys);
-        let chainable = is_whole.then(|| Chainable::of(&group)).flatten();
+        let may_be_chained = !group.is_attempt;
         let ticket = group
             .ticket
             .clone()
@@ -237,24 +259,24 @@ impl DepartedClients {
         let (turn, wait) = oneshot::channel();
         {
             let mut state = self.state.locked();
-            if !state
-                .by_client
-                .values()
-                .any(|other| other.precedes(place, &wanted))
-            {
-                return Turn::Propose(Box::new(group));
+            let mut others = state.by_client.values();
+            let is_first = !others.any(|other| other.precedes(place, &wanted));
+            let begins_chain = may_be_chained && ticket.is_closed() && !state.held.is_empty();
+            if is_first && !begins_chain {
+                return Turn::Propose(Box::new(batch.group));
             }
-            state.held.insert(
+            let write = HeldWrite {
                 place,
-                HeldWrite {
-                    place,
-                    keys,
-                    group,
-                    ticket,
-                    chainable,
-                    turn,
-                },
-            );
+                keys,
+                batch,
+                ticket,
+                may_be_chained,
+                turn,
+            };
+            state.held.insert(place, write);
+            if is_first {
+                self.changed.notify_one();
+            }
         }
         wait.await
             .unwrap_or_else(|_| Turn::Ended(Proposed::Failed(outcome::leadership_changed().into())))
@@ -330,16 +352,19 @@ impl DepartedClients {
         let mut led_at = Instant::now();
         let mut review_at = led_at + REVIEW_INTERVAL;
         let mut log_at = led_at + LOG_INTERVAL;
+        let mut applied = None;
         loop {
             tokio::select! {
                 biased;
                 () = sleep_until(review_at) => {
                     let now = Instant::now();
                     review_at = now + REVIEW_INTERVAL;
-                    if self.host.status().leader.is_some() {
+                    let status = self.host.status();
+                    if status.leader.is_some() {
                         led_at = now;
                     }
-                    self.review(now - led_at);
+                    let before = applied.replace(status.applied).unwrap_or(status.applied);
+                    self.review(now - led_at, status.applied.saturating_sub(before));
                     if now >= log_at {
                         log_at = now + LOG_INTERVAL;
                         if self.log_and_retire() {
@@ -350,27 +375,39 @@ impl DepartedClients {
                 // Many connections end together, and one pass is enough for them.
                 () = self.changed.notified() => tokio::task::yield_now().await,
             }
-            let level = self.host.feature_level();
-            let state = &mut *self.state.locked();
-            for (_, write) in state.held.extract_if(.., |_, write| {
-                write.ticket.is_cancelled() || write.turn.is_closed()
-            }) {
-                self.refused
-                    .fetch_add(u64::from(!write.group.is_attempt), SeqCst);
-                write.fail(BatchError::Overloaded);
-            }
-            if !state.held.is_empty() {
-                let mut chain = Chain::new(level);
-                order::release(state.by_client.values_mut(), &mut state.held, &mut chain);
-                if !chain.is_empty() {
-                    env::spawn(self.clone().propose(chain));
-                }
-            }
+            self.release_writes();
+        }
+    }
+
+    fn release_writes(self: &Arc<Self>) {
+        let mut chain = Chain::new(&*self.host);
+        let state = &mut *self.state.locked();
+        for (_, write) in state.held.extract_if(.., |_, write| {
+            write.ticket.is_cancelled() || write.turn.is_closed()
+        }) {
+            self.refused
+                .fetch_add(u64::from(!write.batch.group.is_attempt), SeqCst);
+            write.fail(BatchError::Overloaded);
+        }
+        for (_, write) in state.held.extract_if(.., |_, write| {
+            write.batch.remainder == Remainder::WritesOfOpenClient
+                && write.may_be_chained
+                && write.ticket.is_closed()
+        }) {
+            write.fail(BatchError::Recalled);
+        }
+        if state.held.is_empty() {
+            return;
+        }
+        order::release(state.by_client.values_mut(), &mut state.held, &mut chain);
+        if !chain.is_empty() {
+            state.was_chain_full = chain.is_full();
+            env::spawn(self.clone().propose(chain));
         }
     }
 
     async fn propose(self: Arc<Self>, chain: Chain) {
-        let unexecuted = chain.propose(&*self.host).await;
+        let unexecuted = chain.propose(&self.blocked, &self.yields).await;
         self.state
             .locked()
             .held
@@ -378,8 +415,10 @@ impl DepartedClients {
         self.changed.notify_one();
     }
 
-    /// Applies the rules of admission control, and the deadlines of the proposer's queue.
-    fn review(self: &Arc<Self>, without_leader: Duration) {
+    /// Applies the rules of admission control, and the deadlines of the proposer's queue. The node has
+    /// applied this many `entries` since the last call.
+    fn review(self: &Arc<Self>, without_leader: Duration, entries: u64) {
+        let commit_time = COMMIT_TIME_FACTOR * self.host.commit_time();
         let settings = self.settings.get();
         let has_hang = self.host.hang().is_some();
         let busy = self.scripts.running.busy(true);
@@ -406,6 +445,11 @@ impl DepartedClients {
         }
         if !without_leader.is_zero() || self.clients.pause.holds(true) {
             state.backlog.excuse_delay();
+        }
+        if !state.was_chain_full {
+            state
+                .backlog
+                .excuse_wait(commit_time.mul_f64(entries as f64));
         }
         state.backlog.review();
         for (place, write) in std::mem::take(&mut state.held) {

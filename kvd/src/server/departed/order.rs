@@ -7,9 +7,9 @@ use std::time::Duration;
 use kvd_core::lock::Locked as _;
 use tokio::time::Instant;
 
-use super::HeldWrite;
 use super::chain::Chain;
 use super::key_set::{KeySet, KeyUnion};
+use super::{HeldWrite, Remainder};
 use crate::server::clients::ClientEntry;
 
 /// A client that has left resets its connection within this time of getting a reply.
@@ -21,8 +21,6 @@ pub(crate) struct PendingWrites {
     pub(super) place: u64,
     pub(super) began: Instant,
     pub(super) batch: KeySet,
-    /// The number of writes in the running batch.
-    pub(super) batch_writes: usize,
     /// The writes behind that batch. It has all keys while they are unknown.
     pub(crate) rest: KeySet,
     /// The place of `rest`, once the client has closed.
@@ -37,7 +35,6 @@ impl PendingWrites {
             place: 0,
             began: Instant::now(),
             batch: KeySet::default(),
-            batch_writes: 0,
             rest: KeySet::ALL,
             close_place: None,
             is_send_blocked: false,
@@ -104,17 +101,16 @@ pub(super) fn release<'d>(
     let mut chained = KeyUnion::default();
     let mut unchained = KeyUnion::default();
     for (place, claim) in claims {
+        // Whether the chain has all that the connection claims at this place.
         let mut is_chained = false;
         if let Some(write) = held.remove(&place) {
             // An open connection claims nothing, and must stay able to take its batch back.
-            let chainable = write.chainable.filter(|_| !claim.batch.is_empty());
+            let may_be_chained = write.may_be_chained && !claim.batch.is_empty();
             if unchained.overlaps(&write.keys) {
                 held.insert(place, write);
-            } else if let Some(traits) = chainable
-                && chain.admits(&write.group, traits)
-            {
-                is_chained = true;
-                chain.push(write, traits);
+            } else if may_be_chained && chain.admits(&write.batch.group) {
+                is_chained = write.batch.remainder == Remainder::Nothing;
+                chain.push(write);
             } else if chained.overlaps(&write.keys) {
                 held.insert(place, write);
             } else {

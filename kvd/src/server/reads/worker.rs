@@ -165,6 +165,7 @@ mod tests {
                 grant: None,
                 is_tracked: false,
                 is_attempt: false,
+                is_met_by_commit: false,
             }
         };
         let grant = |lines: &str| {

@@ -1,5 +1,6 @@
 //! What a client's commands have set up: its login, database, transaction and subscriptions.
 
+mod arrival;
 mod needs;
 mod pushes;
 mod subscriptions;
@@ -15,6 +16,7 @@ use kvd_core::command::Spec;
 use kvd_core::keyspace::Db;
 use kvd_core::resp::{Protocol, Reply};
 
+pub(super) use self::arrival::Arrival;
 pub(super) use self::pushes::Delivery;
 pub(super) use self::subscriptions::Subscriptions;
 use self::sync::SyncSettings;
@@ -55,6 +57,8 @@ pub(crate) struct Session {
     pub(crate) sync: SyncSettings,
     pub(crate) subscriptions: Subscriptions,
     pub(crate) tracker: Tracker,
+    #[new(default)]
+    pub(crate) arrival: Arrival,
     /// The log index of this connection's last write.
     #[new(default)]
     last_write: u64,

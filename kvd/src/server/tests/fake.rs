@@ -149,6 +149,10 @@ impl Host for Fake {
         Proposed::of(group, |group| self.write(group)).await
     }
 
+    fn commit_time(&self) -> Duration {
+        Duration::ZERO
+    }
+
     fn has_recent_majority(&self) -> bool {
         true
     }

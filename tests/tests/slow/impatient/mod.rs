@@ -1,5 +1,6 @@
 //! Clients that time out, close and reconnect while writes stall.
 
+mod chains;
 mod closed;
 mod jobs;
 mod pauses;

@@ -10,6 +10,7 @@ use crate::resp::Reply;
 
 pub(crate) const ROWS: &[Spec] = &Group::Generic.rows([
     Spec::write("expire", -3, |call, txn| expire(call, txn, Unit::Ex))
+        .sets_ttl(1000)
         .access(KeyFlags::UPDATE)
         .keys(1, 1, 1)
         .flags(FAST)
@@ -20,6 +21,7 @@ pub(crate) const ROWS: &[Spec] = &Group::Generic.rows([
             "Sets a key's time to live in seconds",
         ),
     Spec::write("pexpire", -3, |call, txn| expire(call, txn, Unit::Px))
+        .sets_ttl(1)
         .access(KeyFlags::UPDATE)
         .keys(1, 1, 1)
         .flags(FAST)

@@ -4,10 +4,12 @@
 mod tests;
 
 use kvd_core::command::data::search;
+use kvd_core::command::data::supply::Supply;
+use kvd_core::command::data::wait_queue::{Queue, is_trim};
 use kvd_core::command::replicated::eval::is_interpreted;
 use kvd_core::command::{self, BoundedRead, Call, Flags, REPLY_BYTES_MAX, Spec, slots};
 use kvd_core::keyspace::{Failure, Step, Txn};
-use kvd_core::level::{DOCUMENTS_LEVEL, STEPS_LEVEL};
+use kvd_core::level::{DOCUMENTS_LEVEL, STEP_DETAILS_LEVEL, STEPS_LEVEL};
 use kvd_core::resp::{Reply, refusal};
 use kvd_core::search::StepScope;
 use kvd_core::shards::{self, wire::Wire as _};
@@ -20,7 +22,7 @@ use crate::raft::apply::scripts::prepared::{SCRIPT_EFFECTS, apply_effects};
 use crate::raft::codec::Malformed;
 use crate::raft::entry::{Commands, Group, Rule};
 use crate::raft::reply_codec::put_reply;
-use crate::raft::steps::StepMark;
+use crate::raft::steps::{StepCondition, StepMark, StepMarks};
 
 /// The most bytes of an unknown command's name in an error.
 const NAME_BYTES_SHOWN: usize = 64;
@@ -79,6 +81,8 @@ enum StepStart {
     Finished,
     /// The batch ends before it.
     LeftOut,
+    /// The batch ends before it, because its condition does not hold.
+    BehindWaiters,
 }
 
 /// The commands of a batch that are left, and the replies so far.
@@ -125,24 +129,51 @@ impl RunningBatch<'_> {
     ) -> Result<StepStart, GroupError> {
         self.room = REPLY_BYTES_MAX;
         txn.begin_step();
-        if let Some(steps) = &group.steps
-            && steps.is_watched(self.replies.len())
-        {
+        let steps = group.steps.as_ref().expect("the step is marked");
+        let position = self.replies.len();
+        if steps.begins_sender(position) {
+            txn.begin_sender();
+        }
+        let condition = steps.condition(position);
+        if condition == Some(StepCondition::NoSupply) && has_supply(steps.queues(), txn)? {
+            // The leader logs only what passes `execute`, and apply must get to this step too.
+            self.pass_commands(1, txn, execute)?;
+            self.replies.truncate(position);
+            return Ok(StepStart::BehindWaiters);
+        }
+        if steps.is_watched(position) {
             // An earlier step may have removed a watched key.
             txn.record_removals()?;
-            if !watch_holds(group, txn)? {
-                self.abort_step(count, txn, execute)?;
+            if !watch_holds(group, position, txn)? {
+                self.pass_commands(count, txn, execute)?;
                 return Ok(StepStart::Finished);
             }
         }
-        if !matches!(
+        if condition == Some(StepCondition::KeepsSupply) {
+            let attempt = |call: &Call<'_>, txn: &mut Txn<'_>| {
+                unless_supply_is_trimmed(steps.queues(), call, txn, &mut *execute)
+            };
+            if !self.try_step(count, txn, attempt)? {
+                return Ok(StepStart::BehindWaiters);
+            }
+        } else if matches!(
             mark,
             StepMark::BeginsBoundedRead | StepMark::BeginsAfterMessage | StepMark::BeginsAttempt
         ) {
+            let mut read = BoundedRead::default();
+            let attempt = |call: &Call<'_>, txn: &mut Txn<'_>| {
+                Ok(match mark {
+                    StepMark::BeginsBoundedRead => read.run(call, txn, &mut *execute)?,
+                    StepMark::BeginsAttempt => Some(execute(call, txn)?)
+                        .filter(|reply| !matches!(reply, Reply::Null | Reply::NullArray)),
+                    _ => Some(execute(call, txn)?).filter(|reply| !is_left_out(reply)),
+                })
+            };
+            if !self.try_step(count, txn, attempt)? {
+                return Ok(StepStart::LeftOut);
+            }
+        } else {
             return Ok(StepStart::Ordinary);
-        }
-        if !self.try_step(mark, count, txn, execute)? {
-            return Ok(StepStart::LeftOut);
         }
         if group.rule() == Rule::Each {
             txn.release_savepoints();
@@ -150,28 +181,19 @@ impl RunningBatch<'_> {
         Ok(StepStart::Finished)
     }
 
-    /// Executes the next `count` commands. Returns `false`, with all of them undone, if `mark` keeps
-    /// them out of this entry.
+    /// Executes the next `count` commands. Returns `false`, with all of them undone, if `attempt` has no
+    /// reply for one.
     fn try_step(
         &mut self,
-        mark: StepMark,
         count: usize,
         txn: &mut Txn<'_>,
-        execute: Interceptor<'_>,
+        mut attempt: impl FnMut(&Call<'_>, &mut Txn<'_>) -> Result<Option<Reply>, GroupError>,
     ) -> Result<bool, GroupError> {
         let savepoint = txn.savepoint();
         let first = self.replies.len();
-        let mut read = BoundedRead::default();
         let mut args = Vec::new();
         while self.replies.len() < first + count && self.commands.next_into(&mut args)? {
-            let call = self.call(&args);
-            let reply = match mark {
-                StepMark::BeginsBoundedRead => read.run(&call, txn, &mut *execute)?,
-                StepMark::BeginsAttempt => Some(execute(&call, txn)?)
-                    .filter(|reply| !matches!(reply, Reply::Null | Reply::NullArray)),
-                _ => Some(execute(&call, txn)?).filter(|reply| !is_left_out(reply)),
-            };
-            let Some(reply) = reply else {
+            let Some(reply) = attempt(&self.call(&args), txn)? else {
                 txn.rollback(savepoint);
                 self.replies.truncate(first);
                 return Ok(false);
@@ -181,9 +203,9 @@ impl RunningBatch<'_> {
         Ok(true)
     }
 
-    /// Passes the next `count` commands. `execute` gets a command without effects in place of each, so
-    /// that an interceptor keeps the positions.
-    fn abort_step(
+    /// Passes the next `count` commands as aborted. `execute` gets a command without effects in place of
+    /// each, so that an interceptor keeps the positions.
+    fn pass_commands(
         &mut self,
         count: usize,
         txn: &mut Txn<'_>,
@@ -232,6 +254,42 @@ impl RunningBatch<'_> {
     }
 }
 
+fn has_supply(queues: &[Queue], txn: &Txn<'_>) -> Result<bool, GroupError> {
+    for queue in queues {
+        if Supply::of(queue, &txn.view())?.is_some() {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
+
+/// Executes a command. `None` if it is a trim, and has removed an element that a queue's waiters would
+/// have got.
+fn unless_supply_is_trimmed(
+    queues: &[Queue],
+    call: &Call<'_>,
+    txn: &mut Txn<'_>,
+    execute: Interceptor<'_>,
+) -> Result<Option<Reply>, GroupError> {
+    let mut supplies = Vec::new();
+    if let Ok(spec) = command::lookup(call.args) {
+        let (spec, args) = command::unwrapped(spec, call.args);
+        let is_trimmed = |queue: &&Queue| spec.keys_of(args).any(|key| key == queue.key);
+        if is_trim(spec, args) {
+            for queue in queues.iter().filter(is_trimmed) {
+                supplies.extend(Supply::of(queue, &txn.view())?);
+            }
+        }
+    }
+    let reply = execute(call, txn)?;
+    for supply in supplies {
+        if !supply.is_intact(&txn.view())? {
+            return Ok(None);
+        }
+    }
+    Ok(Some(reply))
+}
+
 fn one_edit_row(args: &[&[u8]]) -> Option<&'static Spec> {
     let spec = command::lookup(args).ok();
     spec.filter(|spec| spec.has(Flags::ONE_EDIT))
@@ -251,12 +309,14 @@ pub(crate) fn run_group(
     // An older member stops here too.
     if group.is_divisible() && txn.level() < DOCUMENTS_LEVEL
         || group.steps.is_some() && txn.level() < STEPS_LEVEL
+        || group.steps.as_ref().is_some_and(StepMarks::has_details)
+            && txn.level() < STEP_DETAILS_LEVEL
     {
         return Err(Malformed("command batch: unknown flag").into());
     }
     txn.select(group.db);
     txn.begin_batch();
-    if group.steps.is_none() && !watch_holds(group, txn)? {
+    if group.steps.is_none() && !watch_holds(group, 0, txn)? {
         return Ok(BatchOutcome::Aborted);
     }
     if txn.slot_state().is_shared && !is_served(group, txn)? {
@@ -298,6 +358,10 @@ pub(crate) fn run_group(
                     txn.record_removals()?;
                     return Ok(BatchOutcome::LeftOutStep(progress.replies));
                 }
+                StepStart::BehindWaiters => {
+                    txn.record_removals()?;
+                    return Ok(BatchOutcome::BeforeWaiters(progress.replies));
+                }
             }
         }
         progress.commands.next_into(&mut args)?;
@@ -327,8 +391,12 @@ pub(crate) fn run_group(
     Ok(BatchOutcome::Executed(progress.replies))
 }
 
-/// Whether the watched keys of a batch are unchanged.
-fn watch_holds(group: &Group, txn: &mut Txn<'_>) -> Result<bool, GroupError> {
+/// Whether the watched keys of the client that has sent the command at `position` are unchanged.
+fn watch_holds(group: &Group, position: usize, txn: &mut Txn<'_>) -> Result<bool, GroupError> {
+    let steps = group.steps.as_ref();
+    if let Some(sender) = steps.and_then(|steps| steps.sender_of(position)) {
+        return Ok(txn.unchanged(sender.watched.iter().cloned())?);
+    }
     let mut watched = Vec::new();
     group.preconditions(|key, token| watched.push((key.to_vec(), token)))?;
     Ok(watched.is_empty() || txn.unchanged(watched)?)

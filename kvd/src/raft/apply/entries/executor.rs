@@ -32,6 +32,7 @@ use crate::raft::apply::scripts::precomputed::{Computed, Precomputed};
 use crate::raft::apply::scripts::prepared::ScriptGuard;
 use crate::raft::entry::{self, EntryHeader, Group};
 use crate::raft::large::LargeChanges;
+use crate::raft::steps::Sender;
 use crate::raft::types::{Applied, Entry, StoredMembership, proposal_bytes};
 use crate::routing::Routing;
 
@@ -150,6 +151,20 @@ impl Outcome {
         if let Some(author) = group.author {
             let events = first_event..txn.event_count();
             self.authored.push(Authored { author, events });
+        }
+        if !group.senders().is_empty() {
+            self.add_authors(group.senders(), txn);
+        }
+    }
+
+    fn add_authors(&mut self, senders: &[Sender], txn: &mut Txn<'_>) {
+        let mut bounds = txn.take_sender_events();
+        bounds.push(txn.event_count());
+        for (sender, bounds) in senders.iter().zip(bounds.windows(2)) {
+            if let Some(author) = sender.author {
+                let events = bounds[0]..bounds[1];
+                self.authored.push(Authored { author, events });
+            }
         }
     }
 }

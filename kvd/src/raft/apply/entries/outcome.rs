@@ -34,6 +34,8 @@ pub(crate) enum BatchOutcome {
     /// The replies before a step that its mark keeps out of this entry, of which there may be none.
     /// Its connection has to act first, so the leader does not propose it again.
     LeftOutStep(Vec<Reply>),
+    /// The replies before a step whose condition does not hold. Its node serves its waiters first.
+    BeforeWaiters(Vec<Reply>),
     /// Nothing was executed, and the leader proposes the batch again; see `deferral`.
     Deferred,
     /// Nothing was executed, because a watched key has changed. With marked steps, see [`aborted`].
@@ -49,6 +51,15 @@ pub(crate) fn left_out() -> Reply {
 
 pub(super) fn is_left_out(reply: &Reply) -> bool {
     matches!(reply, Reply::Push(items) if items[..] == [Reply::Null])
+}
+
+/// Stands for a step whose condition does not hold. No command or script can give this reply.
+fn unmet_condition() -> Reply {
+    Reply::Push(vec![Reply::Null, Reply::Null])
+}
+
+fn is_unmet_condition(reply: &Reply) -> bool {
+    matches!(reply, Reply::Push(items) if items[..] == [Reply::Null, Reply::Null])
 }
 
 /// The reply of each command of a marked step whose watched key has changed. No command or script can
@@ -83,6 +94,10 @@ impl BatchOutcome {
                 replies.push(left_out());
                 replies
             }
+            Self::BeforeWaiters(mut replies) => {
+                replies.push(unmet_condition());
+                replies
+            }
             Self::Deferred => Vec::new(),
             Self::Aborted => vec![Reply::NullArray],
             Self::Misplaced => vec![misplaced()],
@@ -98,6 +113,10 @@ impl BatchOutcome {
                 replies.pop();
                 Self::LeftOutStep(replies)
             }
+            [.., last] if is_unmet_condition(last) => {
+                replies.pop();
+                Self::BeforeWaiters(replies)
+            }
             some if batch.is_divisible && some.len() < batch.commands => {
                 Self::ExecutedInPart(replies)
             }
@@ -110,7 +129,8 @@ impl BatchOutcome {
         match self {
             Self::Executed(replies)
             | Self::ExecutedInPart(replies)
-            | Self::LeftOutStep(replies) => replies,
+            | Self::LeftOutStep(replies)
+            | Self::BeforeWaiters(replies) => replies,
             Self::Deferred | Self::Aborted | Self::Misplaced => &[],
         }
     }

@@ -247,7 +247,7 @@ impl Rehearsal<'_> {
             let batch = self.rewrite(group, &mut txn, seed).map_err(stop)?;
             self.costs.record(group, batch_began.elapsed());
             bytes += batch.group.bytes() + batch.messages.iter().map(Message::bytes).sum::<usize>();
-            if bytes > self.allowance.bytes + ERROR_BYTES || self.control.is_cancelled() {
+            if bytes > self.bytes_max(group) || self.control.is_cancelled() {
                 // It runs again as the first of an entry, unless it is that already.
                 return Ok(prepared);
             }
@@ -279,6 +279,16 @@ impl Rehearsal<'_> {
         Ok(prepared)
     }
 
+    /// The limit on an entry that ends with `group`.
+    fn bytes_max(&self, group: &Group) -> usize {
+        let alone = self.allowance.bytes + ERROR_BYTES;
+        if group.senders().is_empty() {
+            return alone;
+        }
+        // The last sender has the whole allowance, behind the commands and results of the others.
+        alone + group.bytes() + self.entry_bytes
+    }
+
     fn rewrite(
         &self,
         group: &Group,
@@ -298,11 +308,16 @@ impl Rehearsal<'_> {
         };
         let mut asks_for_digest = false;
         let batch_began = rewrite.began;
-        let batch_room = rewrite.room;
+        let mut used_bytes = 0;
         // A step that is left out stays in the log, and the batch ends there at apply too.
         let mut execute = |call: &Call<'_>, txn: &mut Txn<'_>| {
-            let mark = match &group.steps {
-                Some(steps) => Some(steps.at(rewrite.commands.len())),
+            let position = rewrite.commands.len();
+            let steps = group.steps.as_ref();
+            if steps.is_some_and(|steps| steps.begins_sender(position)) {
+                rewrite.room = self.allowance.bytes;
+            }
+            let mark = match steps {
+                Some(steps) => Some(steps.at(position)),
                 None => group.is_divisible().then_some(StepMark::Begins),
             };
             if let Some(mark) = mark.filter(|mark| *mark != StepMark::Continues) {
@@ -313,10 +328,12 @@ impl Rehearsal<'_> {
                 rewrite.commands.command(call.args);
                 return run_command(call, txn);
             }
-            let reply = self.run_script(call, group.caller.as_deref(), txn, &mut rewrite);
-            let used_bytes = batch_room.saturating_sub(rewrite.room);
+            let room = rewrite.room;
+            let reply = self.run_script(call, group.caller_of(position), txn, &mut rewrite);
+            // A script whose result is shorter than its request adds room.
+            used_bytes += room as i64 - rewrite.room as i64;
             if mark.is_some()
-                && (batch_began.elapsed() >= STEPS_TIME || used_bytes >= self.entry_bytes)
+                && (batch_began.elapsed() >= STEPS_TIME || used_bytes >= self.entry_bytes as i64)
             {
                 let mut room = txn.room();
                 room.any = 0;

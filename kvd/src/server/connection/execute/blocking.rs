@@ -141,7 +141,12 @@ async fn serve(
         .take()
         .or_else(|| request.blocking())
         .expect("the request may wait");
-    let ticket = Ticket::take(&shared.blocked, &command, session.db());
+    let ticket = Ticket::take(
+        &shared.blocked,
+        session.arrival.ticket(),
+        &command,
+        session.db(),
+    );
     let socket = output.socket();
     let waiter = loop {
         let first = first_step(session, shared, request, command);
@@ -167,7 +172,7 @@ async fn serve(
         }
         let batch = waiter.attempt(&args, None);
         let (proposed, has_left) = {
-            let proposal = pin!(shared.writer.submit(&session.entry, batch, 1));
+            let proposal = pin!(shared.writer.submit_pop(session, batch));
             first_attempt(socket, &waiter.withdrawal, proposal).await
         };
         let is_delayed =
@@ -311,7 +316,7 @@ async fn store_timeout(
             .entry
             .ticket(WorkClass::of_bytes(batch.bytes()), batch.bytes()),
     );
-    let proposal = pin!(shared.writer.submit(&session.entry, batch, 1));
+    let proposal = pin!(shared.writer.submit_pop(session, batch));
     match first_attempt(socket, &session.entry.cancellation, proposal).await {
         (Proposed::Failed(_), true) => None,
         (proposed, _) => Some(proposed.into()),

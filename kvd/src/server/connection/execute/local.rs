@@ -64,6 +64,9 @@ pub(super) async fn perform_step(
             output.put_encoded(&constant_reply(shared, session, &request));
             None
         }
+        action if request.is_met_by_commit => {
+            Some(Box::pin(count_replicas(shared, session, output, &request, action)).await)
+        }
         action => perform(shared, session, output, action).await,
     };
     let has_failed = reply.as_ref().is_some_and(Reply::is_error);
@@ -72,6 +75,37 @@ pub(super) async fn perform_step(
         .stats
         .count_one(session, &request, has_failed, started.elapsed());
     reply
+}
+
+/// Performs a WAIT that the commit has satisfied. It would not block in Redis, so the client's close ends
+/// only its wait for the leader's count, and the commands behind it still run.
+async fn count_replicas(
+    shared: &Shared,
+    session: &mut Session,
+    output: &mut ReplyWriter,
+    request: &Request,
+    action: Action,
+) -> Reply {
+    let socket = output.socket();
+    let counted = handle(session, shared, action);
+    if let Some(reply) = socket
+        .while_served(&shared.clients, counted, HALF_CLOSE_GRACE)
+        .await
+    {
+        return reply;
+    }
+    let action = without_wait(parse_action(session, request));
+    socket.watching(pin!(handle(session, shared, action))).await
+}
+
+/// Makes a WAIT reply at once.
+fn without_wait(mut action: Action) -> Action {
+    if let Action::Effect(Effect::Wait { timeout, .. }) | Action::WaitAof { timeout, .. } =
+        &mut action
+    {
+        *timeout = Some(Duration::ZERO);
+    }
+    action
 }
 
 fn constant_reply(shared: &Shared, session: &Session, request: &Request) -> Bytes {
@@ -92,14 +126,8 @@ pub(super) async fn perform_queued(
     output: &mut ReplyWriter,
     request: &Request,
 ) -> Vec<Reply> {
-    let mut action = parse_action(session, request);
     // As in Redis, WAIT does not block inside a transaction.
-    if let Action::Effect(Effect::Wait { timeout, .. }) | Action::WaitAof { timeout, .. } =
-        &mut action
-    {
-        *timeout = Some(Duration::ZERO);
-    }
-    match action {
+    match without_wait(parse_action(session, request)) {
         Action::Effect(Effect::Subscribe {
             family: Family::Shard,
             ..

@@ -32,7 +32,7 @@ use super::cut_off::CutOffGuard;
 use super::output::ReplyWriter;
 use super::pause::{Paused, unless_paused};
 use super::slots::Hold;
-use super::socket::{Activity, Disconnected};
+use super::socket::{Activity, Disconnected, Socket};
 use crate::admission::limits::OWN_REQUEST_BYTES;
 use crate::outcome::{self, Fate};
 use crate::server::host::Condition;
@@ -62,158 +62,32 @@ impl BatchExecutor {
         batch: &mut Batch,
     ) -> Result<(), Disconnected> {
         let shared = &*self.shared;
-        let steps = batch.steps();
-        let Some(last) = steps.last() else {
+        let Some(last) = batch.steps().last() else {
             return Ok(());
         };
-        report_last_command(session, steps);
         let ended_by = last
             .request()
             .filter(|_| last.runs_alone())
             .map(|request| request.spec);
-        let has_writes = steps.iter().any(BatchStep::writes);
-        let mut rules =
-            has_writes.then(|| ProposalRules::new(&*shared.host, &shared.blocked, session, steps));
-        let ends_with_pop = matches!(last, BatchStep::Blocking(pop) if pop.spec.is_write());
-        if has_writes || ends_with_pop {
-            shared
-                .departed
-                .begin_batch(&session.entry, steps.iter().flat_map(BatchStep::requests));
-            output.socket().begin_writes();
-        }
+        let rules = begin(shared, session, output.socket(), batch.steps());
         self.proposer.begin_batch(rules.as_ref());
-        // These requests may have arrived after the last barrier began.
-        session.forget_barrier();
-        let mut hold = Hold::default();
-        let is_large = batch.bytes() > OWN_REQUEST_BYTES;
-        while let steps @ [_, ..] = batch.steps() {
-            if let BatchStep::Reply(reply) = &steps[0] {
+        let mut running = RunningBatch {
+            shared,
+            proposer: &mut self.proposer,
+            rules,
+            is_large: batch.bytes() > OWN_REQUEST_BYTES,
+            hold: Hold::default(),
+        };
+        while let [first, ..] = batch.steps() {
+            if let BatchStep::Reply(reply) = first {
                 output.put(reply, session.protocol());
                 batch.discard(1);
                 output.socket().flush_if_large().await?;
-                continue;
+            } else if session.entry.is_killed() {
+                abandon(session, batch);
+            } else if let Some(segment) = running.prepare(session, output.socket(), batch).await {
+                running.execute(session, output, batch, segment).await?;
             }
-            if session.entry.is_killed() {
-                session.close();
-                batch.discard(batch.len());
-                break;
-            }
-            let stays_out = self.proposer.take_has_left_out_step()
-                && (!steps[0].writes() || steps[0].attempt().is_some());
-            let mut proposal = rules
-                .as_mut()
-                .filter(|_| !stays_out)
-                .and_then(|rules| rules.proposal(steps));
-            output.socket().forget_silence();
-            if let Some(pop) = steps[0].attempt() {
-                output.socket().set_activity(Activity::Watching);
-                let behind = &steps[1..proposal.map_or(1, Segment::len)];
-                let saves_commit = behind.iter().any(BatchStep::writes)
-                    && Box::pin(blocking::is_worth_trying(
-                        shared,
-                        session,
-                        output.socket(),
-                        pop,
-                    ))
-                    .await;
-                if !saves_commit {
-                    steps[0] = BatchStep::Blocking(pop.clone());
-                    proposal = None;
-                }
-            }
-            let segment = proposal.unwrap_or_else(|| segment::unlogged(steps));
-            let activity = match steps[0] {
-                BatchStep::Local(..) | BatchStep::Blocking(_) => Activity::Waiting,
-                _ => Activity::Watching,
-            };
-            output.socket().set_activity(activity);
-            if has_writes
-                && !steps
-                    .iter()
-                    .flat_map(BatchStep::requests)
-                    .any(|request| request.spec.is_write())
-            {
-                output.socket().end_writes();
-            }
-            let steps = &mut steps[..segment.len()];
-            if !matches!(segment, Segment::Proposal(_)) {
-                // Other steps may take any time, and are not copied.
-                output.socket().end_requests();
-            } else if is_large {
-                let bytes = steps.iter().map(BatchStep::bytes).sum();
-                Box::pin(output.socket().reserve_for_proposal(bytes)).await;
-            }
-            // The earlier segments may have taken long, so the pause and the user are checked again.
-            if shared.clients.pause.any()
-                && let Some(paused) = Box::pin(Paused::of_steps(shared, session, steps)).await
-            {
-                if !Box::pin(paused.wait(shared, session, output.socket())).await {
-                    session.close();
-                    batch.discard(batch.len());
-                }
-                continue;
-            }
-            if refuse_denied(shared, session, steps) {
-                continue;
-            }
-            if let [step @ BatchStep::Blocking(_)] = steps {
-                Box::pin(blocking::execute(shared, session, output, step)).await?;
-                // The commands of a client that has gone while it waited are not executed.
-                batch.discard(if session.is_closing() { batch.len() } else { 1 });
-                session.forget_barrier();
-                report_last_command(session, batch.steps());
-                continue;
-            }
-            let started = Instant::now();
-            if redirect::may_refuse(shared, session, steps) {
-                let refusals = Box::pin(redirect::refusals(shared, session, steps, &mut hold));
-                let refusals = output.socket().watching(refusals).await;
-                if refuse_misplaced(shared, session, steps, refusals, started) {
-                    continue;
-                }
-            }
-            let guard = cut_off_guard(session, segment, steps);
-            let proposer = &mut self.proposer;
-            let ran = guard
-                .run(pin!(run(shared, proposer, session, output, batch, segment)))
-                .await??;
-            match ran {
-                Err(_) if session.entry.is_killed() => return Err(Disconnected),
-                Err(BatchError::Misplaced) => {
-                    Box::pin(hold.back_off()).await;
-                    continue;
-                }
-                Err(error @ BatchError::Withdrawn) => {
-                    output.put(&error.into_reply(), session.protocol());
-                    session.close();
-                    batch.discard(batch.len());
-                }
-                Err(error)
-                    if error.only_delays_attempt()
-                        && let Some(pop) = batch.steps()[0].attempt() =>
-                {
-                    // Alone, the pop waits for a leader outside the proposer's queue.
-                    let pop = pop.clone();
-                    batch.steps()[0] = BatchStep::Blocking(pop);
-                }
-                Err(error) => {
-                    Box::pin(recover(
-                        shared,
-                        session,
-                        batch.steps(),
-                        segment,
-                        error,
-                        started,
-                    ))
-                    .await
-                }
-                Ok(()) if rules.as_ref().is_some_and(|rules| rules.ends_for_worker) => {
-                    let served = Box::pin(shared.blocked.finish_yield(started));
-                    output.socket().watching(served).await;
-                }
-                Ok(()) => {}
-            }
-            hold = Hold::default();
         }
         output.socket().set_activity(Activity::Planning);
         output.socket().end_writes();
@@ -221,6 +95,172 @@ impl BatchExecutor {
             session.report_state(spec.name);
             session.reset_caching_flag(Some(spec));
         }
+        Ok(())
+    }
+}
+
+/// Gives a batch its place among the waiters and the writes of closed connections. Returns the rules of
+/// its proposals, if it has writes.
+fn begin<'a>(
+    shared: &'a Shared,
+    session: &mut Session,
+    socket: &mut Socket,
+    steps: &[BatchStep],
+) -> Option<ProposalRules<'a>> {
+    report_last_command(session, steps);
+    // These requests may have arrived after the last barrier began.
+    session.forget_barrier();
+    let has_writes = steps.iter().any(BatchStep::writes);
+    let blocking = match steps.last() {
+        Some(BatchStep::Blocking(request)) => Some(request),
+        _ => None,
+    };
+    if has_writes || blocking.is_some() {
+        session.arrival.renew(&shared.blocked);
+    }
+    if has_writes || blocking.is_some_and(|request| request.spec.is_write()) {
+        let requests = steps.iter().flat_map(BatchStep::requests);
+        shared.departed.begin_batch(&session.entry, requests);
+        socket.begin_writes();
+    }
+    has_writes.then(|| ProposalRules::new(&*shared.host, &shared.blocked, session, steps))
+}
+
+/// Drops the steps that are left, and closes the connection after the replies so far.
+fn abandon(session: &mut Session, batch: &mut Batch) {
+    session.close();
+    batch.discard(batch.len());
+}
+
+/// What the segments of one batch share.
+struct RunningBatch<'a> {
+    shared: &'a Shared,
+    proposer: &'a mut StepProposer,
+    rules: Option<ProposalRules<'a>>,
+    is_large: bool,
+    /// The time that a slot's move has held the next segment.
+    hold: Hold,
+}
+
+impl RunningBatch<'_> {
+    /// Chooses the next segment, and waits for its memory. `None` if it has to be chosen again, because a
+    /// pause or a refusal has come in between.
+    async fn prepare(
+        &mut self,
+        session: &mut Session,
+        socket: &mut Socket,
+        batch: &mut Batch,
+    ) -> Option<Segment> {
+        let shared = self.shared;
+        let steps = batch.steps();
+        let mut proposal = self
+            .proposer
+            .next_proposal(self.rules.as_ref(), session, steps);
+        socket.forget_silence();
+        if let Some(pop) = steps[0].attempt() {
+            socket.set_activity(Activity::Watching);
+            let behind = &steps[1..proposal.map_or(1, Segment::len)];
+            let saves_commit = behind.iter().any(BatchStep::writes)
+                && Box::pin(blocking::is_worth_trying(shared, session, socket, pop)).await;
+            if !saves_commit {
+                steps[0] = BatchStep::Blocking(pop.clone());
+                proposal = None;
+            }
+        }
+        let segment = proposal.unwrap_or_else(|| segment::unlogged(steps));
+        socket.set_activity(match steps[0] {
+            BatchStep::Local(..) | BatchStep::Blocking(_) => Activity::Waiting,
+            _ => Activity::Watching,
+        });
+        if self.rules.is_some()
+            && !steps
+                .iter()
+                .flat_map(BatchStep::requests)
+                .any(|request| request.spec.is_write())
+        {
+            socket.end_writes();
+        }
+        let steps = &mut steps[..segment.len()];
+        if !matches!(segment, Segment::Proposal(_)) {
+            // Other steps may take any time, and are not copied.
+            socket.end_requests();
+        } else if self.is_large {
+            let bytes = steps.iter().map(BatchStep::bytes).sum();
+            Box::pin(socket.reserve_for_proposal(bytes)).await;
+        }
+        // The earlier segments may have taken long, so the pause and the user are checked again.
+        if shared.clients.pause.any()
+            && let Some(paused) = Box::pin(Paused::of_steps(shared, session, steps)).await
+        {
+            if Box::pin(paused.wait(shared, session, socket)).await {
+                session.arrival.renew(&shared.blocked);
+            } else {
+                abandon(session, batch);
+            }
+            return None;
+        }
+        (!refuse_denied(shared, session, steps)).then_some(segment)
+    }
+
+    /// Executes `segment`. Its steps that are not answered stay in the batch.
+    async fn execute(
+        &mut self,
+        session: &mut Session,
+        output: &mut ReplyWriter,
+        batch: &mut Batch,
+        segment: Segment,
+    ) -> Result<(), Disconnected> {
+        let shared = self.shared;
+        let steps = &mut batch.steps()[..segment.len()];
+        if let [step @ BatchStep::Blocking(_)] = steps {
+            Box::pin(blocking::execute(shared, session, output, step)).await?;
+            // The commands of a client that has gone while it waited are not executed.
+            batch.discard(if session.is_closing() { batch.len() } else { 1 });
+            session.forget_barrier();
+            session.arrival.renew(&shared.blocked);
+            report_last_command(session, batch.steps());
+            return Ok(());
+        }
+        let started = Instant::now();
+        if redirect::may_refuse(shared, session, steps) {
+            let refusals = Box::pin(redirect::refusals(shared, session, steps, &mut self.hold));
+            let refusals = output.socket().watching(refusals).await;
+            if refuse_misplaced(shared, session, steps, refusals, started) {
+                return Ok(());
+            }
+        }
+        let is_wait = steps[0].is_wait();
+        let guard = cut_off_guard(session, segment, steps);
+        let proposer = &mut *self.proposer;
+        let ran = guard
+            .run(pin!(run(shared, proposer, session, output, batch, segment)))
+            .await??;
+        match ran {
+            Ok(()) if is_wait => session.arrival.renew(&shared.blocked),
+            Ok(()) | Err(BatchError::Recalled) => {}
+            Err(_) if session.entry.is_killed() => return Err(Disconnected),
+            Err(BatchError::Misplaced) => {
+                Box::pin(self.hold.back_off()).await;
+                return Ok(());
+            }
+            Err(error @ BatchError::Withdrawn) => {
+                output.put(&error.into_reply(), session.protocol());
+                abandon(session, batch);
+            }
+            Err(error)
+                if error.only_delays_attempt()
+                    && let Some(pop) = batch.steps()[0].attempt() =>
+            {
+                // Alone, the pop waits for a leader outside the proposer's queue.
+                let pop = pop.clone();
+                batch.steps()[0] = BatchStep::Blocking(pop);
+            }
+            Err(error) => {
+                let steps = batch.steps();
+                Box::pin(recover(shared, session, steps, segment, error, started)).await;
+            }
+        }
+        self.hold = Hold::default();
         Ok(())
     }
 }
@@ -236,9 +276,10 @@ async fn run(
     segment: Segment,
 ) -> Result<Result<(), BatchError>, Disconnected> {
     let is_bulk = batch.is_bulk();
-    let steps = &batch.steps()[..segment.len()];
+    let all = &*batch.steps();
+    let steps = &all[..segment.len()];
     let started = Instant::now();
-    if steps[0].runs_alone()
+    if (steps[0].runs_alone() || steps[0].is_wait())
         && let Some(request) = steps[0].request()
     {
         output.socket().report_running(request);
@@ -264,11 +305,12 @@ async fn run(
         (Segment::Proposal(_), _) if shared.clients.is_too_late_to_write() => {
             Err(outcome::stopping().into())
         }
-        (Segment::Proposal(_), _) => {
+        (Segment::Proposal(len), _) => {
             let is_heavy = output.take_has_spooled_write();
             let socket = output.socket();
             let client = session.entry.cancellation.clone();
-            let proposal = pin!(proposer.propose(session, steps, is_heavy, socket.memory.waited()));
+            let proposal =
+                pin!(proposer.propose(session, all, len, is_heavy, socket.memory.waited()));
             let proposal = pin!(unless_paused(&shared.clients, &client, proposal));
             let proposed = match is_bulk.then(|| shared.admission.try_read_ahead()).flatten() {
                 _ if steps[0].attempt().is_some() => {

@@ -6,7 +6,7 @@ use kvd_core::pubsub::Message;
 
 use crate::config::Consistency;
 use crate::push::Topics;
-use crate::server::blocked::{BlockedClients, WokenKeys};
+use crate::server::blocked::BlockedClients;
 use crate::server::connection::batch::{BatchStep, commands};
 use crate::server::host::Host;
 use crate::server::reads::SHORT_SCAN_KEYS_MAX;
@@ -45,8 +45,6 @@ pub(super) struct ProposalRules<'a> {
     bytes_max: usize,
     topics: &'a Topics,
     blocked: &'a BlockedClients,
-    /// The last proposal ends before a step that would pass a woken worker.
-    pub(super) ends_for_worker: bool,
 }
 
 impl<'a> ProposalRules<'a> {
@@ -66,13 +64,11 @@ impl<'a> ProposalRules<'a> {
             bytes_max: host.limits().group_bytes_max,
             topics: &host.audience().topics,
             blocked,
-            ends_for_worker: false,
         }
     }
 
     /// The longest proposal that begins with the first step, if it has a write.
-    pub(super) fn proposal(&mut self, steps: &[BatchStep]) -> Option<Segment> {
-        self.ends_for_worker = false;
+    pub(super) fn proposal(&self, steps: &[BatchStep], is_closed: bool) -> Option<Segment> {
         let first = &steps[0];
         let db = first.commands().next()?.db;
         if steps.len() == 1 || !self.may_share(first) {
@@ -81,14 +77,15 @@ impl<'a> ProposalRules<'a> {
         let mut bytes = 0;
         let mut reads = 0;
         let mut len = 0;
-        let mut woken = self
-            .blocked
-            .awaited()
-            .any()
-            .then(|| WokenKeys::new(self.blocked));
+        // Other clients wait for the writes of a closed connection, so those take one commit if they can.
+        let mut last_write = 0;
+        if is_closed {
+            last_write = steps.iter().rposition(BatchStep::writes).unwrap_or(0);
+        }
         for step in steps {
             bytes += step.bytes();
-            let mut joins = self.may_share(step) && bytes <= self.bytes_max;
+            let mut joins = self.may_share(step) || len < last_write && self.may_be_passed(step);
+            joins &= bytes <= self.bytes_max;
             if first.attempt().is_some() {
                 // A job must not wait for a slow script.
                 joins &= !step.commands().any(Request::runs_script);
@@ -103,15 +100,6 @@ impl<'a> ProposalRules<'a> {
                 reads += usize::from(request.spec.is_read());
             }
             if len > 0 && !joins {
-                break;
-            }
-            if let Some(woken) = &mut woken
-                && !woken.admits(
-                    step.commands(),
-                    step.request().is_some_and(Request::runs_script),
-                )
-            {
-                self.ends_for_worker = true;
                 break;
             }
             len += 1;
@@ -138,13 +126,29 @@ impl<'a> ProposalRules<'a> {
             BatchStep::Command(request) if !request.is_costly_read() => {
                 !request.spec.has(Flags::LOCAL)
             }
-            _ if !self.marks_steps || step.runs_alone() => false,
+            _ if !self.marks_steps || step.runs_alone() || step.is_wait() => false,
             _ if step.writes() => true,
             // No command would carry its mark.
             _ if step.watched().is_some() && !step.has_commands() => false,
             _ => step
                 .commands()
                 .all(|request| !self.has_local_reads && has_counted_work(request)),
+        }
+    }
+
+    /// Whether a step has its right reply in a proposal, although it is better executed outside one.
+    fn may_be_passed(&self, step: &BatchStep) -> bool {
+        let may_be_logged = |read: &Request| {
+            let spec = read.spec;
+            // Without a mark, nothing bounds its work.
+            let is_bounded = self.marks_steps || spec.has(Flags::FAST);
+            is_bounded && !spec.has(Flags::LOCAL) && !spec.is_query()
+        };
+        match step {
+            _ if step.runs_alone() => false,
+            BatchStep::Local(request, _) => request.is_met_by_commit,
+            BatchStep::Command(read) => read.spec.is_read() && may_be_logged(read),
+            _ => self.marks_steps && step.has_commands() && step.commands().all(may_be_logged),
         }
     }
 

@@ -54,6 +54,8 @@ impl StepWindow {
                 self.is_heavy = Some(true);
                 self.has_fitted = false;
             }
+            // The next proposal ends at the next such step anyway.
+            Extent::BeforeWaiters => {}
             // A single one costs no further proposal.
             Extent::BeforeLeftOutStep if self.by_left_out == usize::MAX => {
                 self.by_left_out = proposed

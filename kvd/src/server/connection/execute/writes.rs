@@ -6,15 +6,16 @@ use std::time::Duration;
 use smallvec::SmallVec;
 
 use super::answers::Executed;
-use super::segment::ProposalRules;
+use super::segment::{ProposalRules, Segment};
 use super::window::StepWindow;
 use crate::raft::steps::StepMark;
 use crate::server::connection::batch::BatchStep;
+use crate::server::departed::Remainder;
 use crate::server::host::internal;
 use crate::server::proposed::{BatchError, Extent};
 use crate::server::request::Request;
 use crate::server::session::{Session, Watched};
-use crate::server::writes::{Division, LoggedRequest, Writer};
+use crate::server::writes::{Division, LoggedRequest, ProposalForm, Writer};
 
 /// What one connection remembers between its proposals.
 pub(super) struct StepProposer {
@@ -23,6 +24,8 @@ pub(super) struct StepProposer {
     /// See [`ProposalRules::marks_steps`].
     marks_steps: bool,
     has_left_out_step: bool,
+    /// The client had closed when the current segment was chosen.
+    is_closed: bool,
 }
 
 impl StepProposer {
@@ -32,6 +35,7 @@ impl StepProposer {
             window: StepWindow::new(),
             marks_steps: false,
             has_left_out_step: false,
+            is_closed: false,
         }
     }
 
@@ -41,39 +45,52 @@ impl StepProposer {
         self.marks_steps = rules.is_some_and(|rules| rules.marks_steps);
     }
 
-    /// Whether apply has left the next step out. A read must then execute outside the log, and a
-    /// blocking pop must wait.
-    pub(super) fn take_has_left_out_step(&mut self) -> bool {
-        std::mem::take(&mut self.has_left_out_step)
+    /// The proposal that the first of `steps` begins, if it does.
+    pub(super) fn next_proposal(
+        &mut self,
+        rules: Option<&ProposalRules<'_>>,
+        session: &Session,
+        steps: &[BatchStep],
+    ) -> Option<Segment> {
+        // If apply has left it out, a read must execute outside the log, and a blocking pop must wait.
+        if std::mem::take(&mut self.has_left_out_step)
+            && (!steps[0].writes() || steps[0].attempt().is_some())
+        {
+            return None;
+        }
+        let rules = rules?;
+        self.is_closed = session.entry.cancellation.is_closed();
+        rules.proposal(steps, self.is_closed)
     }
 
-    /// Proposes the first of `steps`, as many as are likely to fit into an entry.
+    /// Proposes the first of the `len` steps that begin a `batch`, as many as are likely to fit into an
+    /// entry.
     pub(super) async fn propose(
         &mut self,
         session: &mut Session,
-        steps: &[BatchStep],
+        batch: &[BatchStep],
+        len: usize,
         is_heavy: bool,
         waited: Duration,
     ) -> Result<Executed, BatchError> {
-        let (proposed, was_cut) = self.window.next(logged(steps).count());
+        let (steps, behind) = batch.split_at(len);
+        let ready = logged(steps).count();
+        let (proposed, was_cut) = self.window.next(ready);
         let (requests, division) = self.mark(steps, proposed);
+        let form = ProposalForm {
+            division,
+            remainder: self.remainder(proposed < ready, behind),
+            is_heavy: is_heavy || was_cut,
+            waited,
+        };
         // WATCH ends a batch, so at most one step has watched keys.
         let unwatched = Watched::new();
         let watched = logged(steps)
             .take(proposed)
             .find_map(BatchStep::watched)
             .unwrap_or(&unwatched);
-        let (extent, mut replies) = self
-            .writer
-            .propose(
-                session,
-                &requests,
-                watched,
-                division,
-                is_heavy || was_cut,
-                waited,
-            )
-            .await?;
+        let proposal = self.writer.propose(session, &requests, watched, form);
+        let (extent, mut replies) = proposal.await?;
         if extent == Extent::Whole {
             // No request may be proposed twice, whatever a host has answered.
             replies.resize_with(requests.len(), internal);
@@ -87,6 +104,20 @@ impl StepProposer {
             replies,
             claim: None,
         })
+    }
+
+    /// The writes `behind` a segment, which itself may have been too long.
+    fn remainder(&self, is_too_long: bool, behind: &[BatchStep]) -> Remainder {
+        let mut requests = behind.iter().flat_map(BatchStep::requests);
+        if is_too_long {
+            Remainder::Writes
+        } else if !requests.any(|request| request.spec.is_write()) {
+            Remainder::Nothing
+        } else if self.is_closed {
+            Remainder::Writes
+        } else {
+            Remainder::WritesOfOpenClient
+        }
     }
 
     /// The requests of the first `count` logged steps. Plain pipelines and lone transactions need no
@@ -143,7 +174,7 @@ impl StepProposer {
             }
             _ if follows_message && runs_script(step) => StepMark::BeginsAfterMessage,
             _ if step.attempt().is_some() => StepMark::BeginsAttempt,
-            _ if step.writes() => StepMark::Begins,
+            _ if step.writes() || runs_script(step) || !self.marks_steps => StepMark::Begins,
             // A point read costs no more than the write of its value.
             BatchStep::Command(request) if !request.is_costly_read() => StepMark::Begins,
             _ => StepMark::BeginsBoundedRead,

@@ -45,6 +45,7 @@ pub(super) fn check(
         grant: session.login().grant(),
         is_tracked: false,
         is_attempt: false,
+        is_met_by_commit: false,
     })
 }
 

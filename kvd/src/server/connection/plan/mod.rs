@@ -14,7 +14,7 @@ use kvd_core::command::{Action, Effect, Role, Spec};
 use kvd_core::level::STEPS_LEVEL;
 use kvd_core::resp::Reply;
 
-use super::batch::{Batch, BatchStep};
+use super::batch::{Batch, BatchStep, awaited_replicas};
 use super::slots::Placer;
 use crate::config::SizeLimit;
 use crate::server::handlers::{parse_action, prepare};
@@ -143,8 +143,17 @@ impl Planner {
         )
     }
 
+    /// Whether every commit has this many replicas besides the leader.
+    fn commit_reaches(&self, replicas: u64) -> bool {
+        let voters = || {
+            let members = self.shared.host.status().members;
+            members.iter().filter(|member| member.voter).count() as u64
+        };
+        replicas == 0 || replicas <= voters() / 2
+    }
+
     /// The step of a command about the connection, the node or the cluster.
-    fn session_step(&self, session: &mut Session, request: Request) -> BatchStep {
+    fn session_step(&self, session: &mut Session, mut request: Request) -> BatchStep {
         let stats = &self.shared.stats;
         let action = if request.spec.has_constant_reply(request.args.len()) {
             Action::ConstantReply
@@ -163,6 +172,8 @@ impl Planner {
                 Some(reply) => reply,
                 None => {
                     stats.feed_monitors(session, &request);
+                    request.is_met_by_commit = awaited_replicas(&action)
+                        .is_some_and(|replicas| self.commit_reaches(replicas));
                     return BatchStep::Local(request, Some(Box::new(action)));
                 }
             },
