@@ -107,6 +107,7 @@ mod points {
         "kept_pop",
         // A write does not wait for the earlier writes of closed connections.
         "passed_write",
+        "paused_write",
         // An overloaded queue still executes the work of closed connections.
         "kept_backlog",
         // The hang of a full table ends when no writer waits for room any longer.

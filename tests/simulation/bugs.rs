@@ -43,7 +43,7 @@ pub(crate) enum Rarity {
 }
 
 /// Every bug, by name.
-pub(crate) const ALL: [(&str, Plant, Rarity); 31] = [
+pub(crate) const ALL: [(&str, Plant, Rarity); 32] = [
     ("early-sync", Plant::EarlySync, Rarity::Common),
     ("early-vote", Plant::EarlyVote, Rarity::Common),
     ("forgotten-vote", Plant::ForgottenVote, Rarity::Common),
@@ -82,6 +82,11 @@ pub(crate) const ALL: [(&str, Plant, Rarity); 31] = [
     (
         "passed-write",
         Plant::Within("passed_write"),
+        Rarity::Common,
+    ),
+    (
+        "paused-write",
+        Plant::Within("paused_write"),
         Rarity::Common,
     ),
     (
@@ -147,7 +152,7 @@ impl Plant {
         match self {
             Plant::Within("stale_scripts") => Scenario::Scripts,
             Plant::Within("served_undecided" | "written_frozen") => Scenario::ShardHistories,
-            Plant::Within("kept_pop" | "passed_write") => Scenario::Impatient,
+            Plant::Within("kept_pop" | "passed_write" | "paused_write") => Scenario::Impatient,
             Plant::Within("kept_backlog") => Scenario::Overload,
             Plant::Within("ended_hang") => Scenario::Liveness,
             Plant::InLease(_) | Plant::StoppedClock => Scenario::Leases,

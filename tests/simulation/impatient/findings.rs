@@ -14,9 +14,10 @@ pub(super) enum Check {
     WorkerFirst,
     WriteOrder,
     WriteKept,
+    WriteGivenUp,
 }
 
-const CHECKS: [(Check, &str); 8] = [
+const CHECKS: [(Check, &str); 9] = [
     (Check::CommittedElement, "committed-element"),
     (Check::Majority, "majority"),
     (Check::JobKept, "job-kept"),
@@ -25,6 +26,7 @@ const CHECKS: [(Check, &str); 8] = [
     (Check::WorkerFirst, "worker-first"),
     (Check::WriteOrder, "write-order"),
     (Check::WriteKept, "write-kept"),
+    (Check::WriteGivenUp, "write-given-up"),
 ];
 
 /// One check of one case.

@@ -77,12 +77,13 @@ async fn play(
     say!("{stall:?}, while {} leads", name(leader));
 
     let on_members = |count| (0..count * VOTERS).map(|n| round.case(n % VOTERS));
-    let (stalled, jobs, key_orders, pipelines, overwrites, burst) = tokio::join!(
+    let (stalled, jobs, key_orders, pipelines, overwrites, retries, burst) = tokio::join!(
         round.stall(world),
         join_all(on_members(8).map(JobCase::play)),
         join_all(on_members(2).map(workers::pop_two_keys)),
         join_all(on_members(2).map(workers::push_and_remove)),
         join_all(on_members(3).map(OverwriteCase::play)),
+        join_all(on_members(2).map(writes::retry_in_pause)),
         BurstCase::play(round.case(random.next() as usize % VOTERS)),
     );
     stalled?;
@@ -97,7 +98,7 @@ async fn play(
     for job in jobs {
         findings.extend(job?.judge(&log).await?);
     }
-    for finding in key_orders.into_iter().chain(pipelines) {
+    for finding in key_orders.into_iter().chain(pipelines).chain(retries) {
         findings.extend(finding);
     }
     for overwrite in overwrites.into_iter().filter_map(Result::transpose) {

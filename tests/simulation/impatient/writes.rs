@@ -8,7 +8,7 @@ use kvd_tests::history::text;
 use tokio::time::{sleep_until, timeout};
 
 use super::findings::{Check, Finding};
-use super::round::{Case, last_reply};
+use super::round::{Case, Stall, last_reply};
 
 /// Each replaces or removes the value `first`.
 const OLDER_WRITES: [&str; 8] = [
@@ -20,6 +20,12 @@ const OLDER_WRITES: [&str; 8] = [
     "INCR {k}:other; GET {k}; SET {k} older",
     "EVAL redis.call('set','{k}','older') 0",
     "FLUSHDB",
+];
+
+const RETRIED_WRITES: [&str; 3] = [
+    "INCR {k}",
+    "MULTI; INCR {k}; EXEC",
+    "GET {k}; INCR {k}; INCR {k}",
 ];
 
 /// A write of this size is long work, which short writes may pass.
@@ -80,7 +86,10 @@ impl<'r> OverwriteCase<'r> {
             self.older
         );
         let mut findings = vec![case.finding(Check::WriteOrder, last == "newer", &story)];
-        if last == "newer" && has_kept_leader && !case.round.lacks_quorum(case.n) {
+        let may_be_dropped = !has_kept_leader
+            || case.round.lacks_quorum(case.n)
+            || case.round.stall == Stall::ClientPause;
+        if last == "newer" && !may_be_dropped {
             findings.push(case.finding(Check::WriteKept, replaced != "first", &story));
         }
         Ok(findings)
@@ -92,13 +101,13 @@ fn in_own_database(case: Case<'_>, pipeline: &str) -> String {
     format!("SELECT {}; {pipeline}", 1 + case.id % 15)
 }
 
-/// Throughout a long stall, clients send INCR and close.
+/// Throughout a long hang of the disks, clients send INCR and close.
 pub(super) struct BurstCase<'r>(Case<'r>);
 
 impl<'r> BurstCase<'r> {
     pub(super) async fn play(case: Case<'r>) -> Option<Self> {
         let round = case.round;
-        if !round.stall.is_long() {
+        if round.stall != Stall::HungDisks {
             return None;
         }
         let patience = [Duration::ZERO, round.millis(100..1000)][round.below(2)];
@@ -117,4 +126,22 @@ impl<'r> BurstCase<'r> {
         let has_all = count == Reply::Int(BURST_CLIENTS.into());
         Ok(self.0.finding(Check::WriteKept, has_all, &story))
     }
+}
+
+/// In a pause, a client gives up on a write several times, and then waits for it.
+pub(super) async fn retry_in_pause(case: Case<'_>) -> Option<Finding> {
+    let round = case.round;
+    if round.stall != Stall::ClientPause {
+        return None;
+    }
+    // By then the pause has reached every member.
+    sleep_until(round.begins + round.millis(1000..2000)).await;
+    let pipeline = RETRIED_WRITES[round.below(RETRIED_WRITES.len())];
+    for _ in 0..3 {
+        let mut client = case.send(pipeline).await;
+        drop(timeout(round.millis(0..1000), last_reply(&mut client, pipeline)).await);
+    }
+    let count = case.call("INCR {k}").await?;
+    let story = format!("after three abandoned tries of {pipeline}, INCR gave {count:?}");
+    Some(case.finding(Check::WriteGivenUp, count == Reply::Int(1), &story))
 }

@@ -319,7 +319,9 @@ impl DepartedClients {
         }
         state.last_place += 1;
         client.writes.locked().close_place = Some(state.last_place);
-        if let Some(pause) = self.clients.pause.running() {
+        if let Some(pause) = self.clients.pause.running()
+            && !planted!("paused_write")
+        {
             client.closed_in.get_or_init(|| pause);
         }
         client.cancellation.close();
