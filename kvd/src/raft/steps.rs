@@ -270,3 +270,68 @@ impl StepMarks {
         1 + rest.count()
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use kvd_core::command::data::wait_queue::Interest;
+    use kvd_core::keyspace::Db;
+
+    use super::*;
+
+    fn sender(position: u64) -> Sender {
+        Sender {
+            position,
+            author: Some(7),
+            watched: vec![("key".into(), u64::MAX)],
+            grant: Some(9),
+            caller: Some(Caller {
+                user: "secret-user".into(),
+                client: "id=1".into(),
+            }),
+        }
+    }
+
+    fn marks() -> StepMarks {
+        let mut builder = StepMarksBuilder::default();
+        builder.push(StepMark::Begins, true);
+        builder.push(StepMark::Continues, false);
+        builder.push(StepMark::BeginsBoundedRead, true);
+        builder.require(2, StepCondition::NoSupply);
+        builder.details.senders = vec![sender(0), sender(2)];
+        builder.details.queues.push(Queue {
+            db: Db::new(3).unwrap(),
+            key: "jobs".into(),
+            interest: Interest::Group("workers".into()),
+        });
+        builder.finish()
+    }
+
+    #[test]
+    fn details_survive_the_round_trip_and_no_truncation_does() {
+        let marks = marks();
+        let bytes = Bytes::copy_from_slice(marks.as_bytes());
+        let decoded = StepMarks::decode(bytes.clone()).unwrap();
+        assert_eq!(decoded, marks);
+        assert_eq!(decoded.at(2), StepMark::BeginsBoundedRead);
+        assert_eq!(decoded.condition(2), Some(StepCondition::NoSupply));
+        assert_eq!(decoded.sender_of(1), Some(&sender(0)));
+        assert!(decoded.begins_sender(2) && !decoded.begins_sender(1));
+        // The first two marks alone are those of an earlier level.
+        for len in 3..bytes.len() {
+            assert!(StepMarks::decode(bytes.slice(..len)).is_err(), "{len}");
+        }
+    }
+
+    #[test]
+    fn the_log_gets_no_user_of_a_sender() {
+        let mut marks = marks();
+        marks.remove_users();
+        let logged = StepMarks::decode(Bytes::copy_from_slice(marks.as_bytes())).unwrap();
+        let expected = [0, 2].map(|position| Sender {
+            grant: None,
+            caller: None,
+            ..sender(position)
+        });
+        assert_eq!(logged.senders(), expected);
+    }
+}

@@ -4,14 +4,15 @@ use std::cell::Cell;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use kvd_core::keyspace::{Event, Limits, Room};
+use kvd_core::command::data::wait_queue::Interest;
+use kvd_core::keyspace::{Db, Event, Limits, Room};
 use kvd_core::storage::{Flow, Mark, MemoryEngine, Range, Read, Store};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
 use super::*;
 use crate::raft::entry::GroupBuilder;
-use crate::raft::steps::StepMarks;
+use crate::raft::steps::{StepMarks, StepMarksBuilder};
 
 /// Everything that an entry leaves behind.
 type Effects = (
@@ -232,7 +233,7 @@ fn at_level_10_only_writes_to_documents_wait_once_an_entry_has_done_its_indexing
     assert_eq!(executed("INCR c; HSET d:1 n 3", false), 0);
     let others = "HSET x n 1; SET d:4 text; HGET d:1 n; SELECT 1; HSET d:1 n 3";
     assert_eq!(executed(others, false), 5);
-    txn.select(kvd_core::keyspace::Db::FIRST);
+    txn.select(Db::FIRST);
     let mut count = Vec::new();
     (txn.view()
         .string(b"c", |value: &[u8]| count = value.to_vec()))
@@ -262,4 +263,117 @@ fn a_batch_that_runs_out_of_work_ends_between_its_steps() {
     let outcome = run_group(&batch, &mut txn, 0, &mut false, None).ok();
     let first_step = [1, 2, 3].map(Reply::Int).to_vec();
     assert_eq!(outcome, Some(BatchOutcome::ExecutedInPart(first_step)));
+}
+
+/// Executes `commands` at `level`, the last one under `condition` on the waiters of the key `q`. Returns
+/// whether that one ran, and the reply of `probe` afterwards.
+fn under_condition(
+    level: u16,
+    commands: &str,
+    interest: Interest,
+    condition: StepCondition,
+    probe: &str,
+) -> Option<(bool, Reply)> {
+    let store = Store::new(Arc::new(MemoryEngine::new()));
+    let base = store.latest();
+    let mut txn = Txn::new(&base, 1, 1000, 0, Limits::default()).unwrap();
+    txn.set_level(level);
+    let commands: Vec<String> = commands.split("; ").map(str::to_owned).collect();
+    let mut marks = StepMarksBuilder::default();
+    for _ in &commands {
+        marks.push(StepMark::Begins, false);
+    }
+    marks.require(commands.len() - 1, condition);
+    marks.details.queues.push(Queue {
+        db: Db::FIRST,
+        key: "q".into(),
+        interest,
+    });
+    let mut batch = group(Rule::Each, &commands);
+    batch.set_divisible();
+    batch.steps = Some(marks.finish());
+    let has_run = match run_group(&batch, &mut txn, 0, &mut false, None).ok()? {
+        BatchOutcome::Executed(replies) if !replies.iter().any(Reply::is_error) => true,
+        BatchOutcome::BeforeWaiters(replies) if replies.len() == commands.len() - 1 => false,
+        other => panic!("{other:?}"),
+    };
+    let probe = group(Rule::Each, &[probe.to_owned()]);
+    let outcome = run_group(&probe, &mut txn, 0, &mut false, None).ok()?;
+    Some((has_run, outcome.replies()[0].clone()))
+}
+
+#[test]
+fn a_step_with_a_condition_runs_only_if_it_takes_nothing_from_the_waiters() {
+    use Interest::{List, SortedSet};
+    use StepCondition::{KeepsSupply, NoSupply};
+
+    let workers = || Interest::Group("g".into());
+    // The group has read the first of two entries.
+    let stream = "XADD q 1 f v; XADD q 2 f v; XGROUP CREATE q g 1";
+    for (before, step, interest, condition, runs, probe, left) in [
+        ("RPUSH q a", "DEL q", List, NoSupply, false, "LLEN q", 1),
+        ("SADD q a", "DEL q", List, NoSupply, true, "EXISTS q", 0),
+        ("RPUSH p a", "DEL p", List, NoSupply, true, "EXISTS p", 0),
+        (
+            "RPUSH q a b",
+            "LTRIM q 0 1",
+            List,
+            KeepsSupply,
+            true,
+            "LLEN q",
+            2,
+        ),
+        (
+            "RPUSH q a b",
+            "LTRIM q 0 0",
+            List,
+            KeepsSupply,
+            false,
+            "LLEN q",
+            2,
+        ),
+        (
+            "ZADD q 1 a",
+            "ZREM q a",
+            SortedSet,
+            KeepsSupply,
+            false,
+            "ZCARD q",
+            1,
+        ),
+        (stream, "DEL q", workers(), NoSupply, false, "XLEN q", 2),
+        (
+            stream,
+            "XADD q MAXLEN 2 3 f v",
+            workers(),
+            KeepsSupply,
+            true,
+            "XLEN q",
+            2,
+        ),
+        (
+            stream,
+            "XADD q MAXLEN 1 3 f v",
+            workers(),
+            KeepsSupply,
+            false,
+            "XLEN q",
+            2,
+        ),
+        (
+            stream,
+            "XGROUP DESTROY q g",
+            workers(),
+            KeepsSupply,
+            false,
+            "XLEN q",
+            2,
+        ),
+    ] {
+        let commands = format!("{before}; {step}");
+        let at = |level| under_condition(level, &commands, interest.clone(), condition, probe);
+        let expected = (runs, Reply::Int(left));
+        assert_eq!(at(STEP_DETAILS_LEVEL), Some(expected), "{commands}");
+        assert_eq!(at(STEP_DETAILS_LEVEL - 1), None, "{commands}");
+    }
 }
