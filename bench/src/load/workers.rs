@@ -2,10 +2,11 @@
 
 use std::rc::Rc;
 use std::sync::atomic::{AtomicU32, Ordering};
+use std::thread;
 use std::time::Duration;
 
-use anyhow::{Context as _, Result};
-use tokio::sync::Notify;
+use anyhow::{Context as _, Result, anyhow};
+use tokio::sync::{Notify, oneshot};
 use tokio::task::{JoinSet, LocalSet};
 
 use super::driver::{self, Caller, Schedule};
@@ -79,6 +80,41 @@ pub(crate) fn run(
             Some(Ok(Err(error))) = working.join_next() => Err(error),
         }
     })
+}
+
+/// Runs `work` beside `count` workers that are idle when it begins. Each repeats `pop`.
+pub(crate) fn beside_idle<T>(
+    port: u16,
+    count: u32,
+    pop: &str,
+    work: impl FnOnce() -> Result<T>,
+) -> Result<T> {
+    let (stop, stopped) = oneshot::channel::<()>();
+    let serve = || async {
+        let mut working = JoinSet::new();
+        for connection in Multiplexed::connect(port, count).await? {
+            working.spawn_local(repeat(connection, Packet::of(pop)));
+        }
+        tokio::select! {
+            _ = stopped => Ok(()),
+            Some(Ok(Err(error))) = working.join_next() => Err(error),
+        }
+    };
+    let workers = || LocalSet::new().block_on(&driver::runtime()?, serve());
+    thread::scope(|scope| {
+        let workers = scope.spawn(workers);
+        thread::sleep(BLOCKING_TIME);
+        let result = work();
+        drop(stop);
+        workers.join().map_err(|_| anyhow!("a worker panicked"))??;
+        result
+    })
+}
+
+async fn repeat(connection: Multiplexed, pop: Packet) -> Result<()> {
+    loop {
+        connection.call(&pop).await?;
+    }
 }
 
 /// A list whose jobs are indexes into `delivered`.

@@ -51,6 +51,9 @@ pub(super) const COMMITS: &[Row] = &[
     follower("pushes-follower", "random pushes to fifty workers, all on a follower", PUSHES).at_most(4.4),
     leader("pushes-shared", "fifty pushes on one connection, to idle workers", Probe::PushBurst(Producers::OneConnection)).at_most(2.2),
     leader("pushes-trimmed", "fifty pushes with LTRIM on one connection, to idle workers", Probe::PushBurst(Producers::OneConnectionTrimming)),
+    leader("idle-trimmed", "500 LPUSH with LTRIM, beside ten idle workers", to_workers(10, &[PUSH, TRIM])),
+    leader("idle-counted", "500 LPUSH with LLEN, beside ten idle workers", to_workers(10, &[PUSH, LENGTH])),
+    leader("idle-hundred", "500 LPUSH with LTRIM, beside a hundred idle workers", to_workers(100, &[PUSH, TRIM])),
     leader("lone-brpop", "BRPOP of a job that is there", pipeline(1, &[POP_STORED])).at_most(2.2),
     leader("sets", "random SETs on fifty connections", SETS).at_most(1.3),
     follower("sets-follower", "random SETs on fifty connections to a follower", SETS).at_most(2.4),
@@ -61,6 +64,9 @@ pub(super) const COMMITS: &[Row] = &[
 const HSET: &str = "HSET hash:__rand_int__ field <value>";
 const HGETALL: &str = "HGETALL hash:__rand_int__";
 const PUBLISH: &str = "PUBLISH channel <value>";
+const PUSH: &str = "LPUSH idle-jobs job";
+const TRIM: &str = "LTRIM idle-jobs 0 9999";
+const LENGTH: &str = "LLEN idle-jobs";
 const TRANSACTION: Call = &[
     "MULTI",
     "INCR counter:__rand_int__",
@@ -92,6 +98,17 @@ const fn pipeline(depth: u32, call: Call) -> Probe {
         connections: 1,
         value_bytes: VALUE_BYTES,
     })
+}
+
+/// As many calls of two commands as are one batch.
+const fn to_workers(workers: u32, call: Call) -> Probe {
+    let burst = Burst {
+        call,
+        depth: 500,
+        connections: 1,
+        value_bytes: VALUE_BYTES,
+    };
+    Probe::BurstToWorkers(burst, workers)
 }
 
 const fn bulk(depth: u32, value_bytes: u32, connections: u32) -> Probe {

@@ -24,6 +24,9 @@ pub(super) const DELAYS: Delays = Delays::REGIONS;
 pub(crate) const GET_STORED: &str = "GET stored";
 pub(crate) const POP_STORED: &str = "BRPOP stored-jobs 0";
 
+/// The list of [`Probe::BurstToWorkers`].
+const IDLE_QUEUE: &str = "idle-jobs";
+
 /// Bursts vary little, so this many give their median.
 const BURSTS_MAX: usize = 11;
 
@@ -40,6 +43,8 @@ pub(crate) type Call = &'static [&'static str];
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Probe {
     Burst(Burst),
+    /// A burst of pushes to [`IDLE_QUEUE`], for which this many workers wait.
+    BurstToWorkers(Burst, u32),
     /// Random ones of these calls, at random times.
     Arrivals {
         calls: &'static [Call],
@@ -75,7 +80,10 @@ impl Probe {
         match self {
             Probe::Burst(burst) => burst.call == [SET],
             Probe::Arrivals { calls, .. } => calls == [[SET]],
-            Probe::LonePush(_) | Probe::Pushes { .. } | Probe::PushBurst(_) => false,
+            Probe::BurstToWorkers(..)
+            | Probe::LonePush(_)
+            | Probe::Pushes { .. }
+            | Probe::PushBurst(_) => false,
         }
     }
 
@@ -92,8 +100,15 @@ impl Probe {
         let load = match self {
             Probe::Burst(burst) => {
                 // A warm-up: a virtual machine is slow to give a process memory that it has never used.
-                burst.repeat(system, port, time)?;
-                return burst.repeat(system, port, time);
+                burst.repeat(time, || burst.send(system, port))?;
+                return burst.repeat(time, || burst.send(system, port));
+            }
+            Probe::BurstToWorkers(burst, count) => {
+                let pop = format!("BRPOP {IDLE_QUEUE} 0");
+                return burst.repeat(time, || {
+                    Client::connect(port)?.call(&["DEL", IDLE_QUEUE])?;
+                    workers::beside_idle(port, count, &pop, || burst.send(system, port))
+                });
             }
             Probe::Arrivals { calls, connections } => match system.etcd() {
                 Some(etcd) => {
@@ -122,13 +137,13 @@ impl Probe {
 }
 
 impl Burst {
-    fn repeat(self, system: &System, port: u16, time: Duration) -> Result<Vec<Load>> {
+    fn repeat(self, time: Duration, send: impl Fn() -> Result<Load>) -> Result<Vec<Load>> {
         let began = Instant::now();
         let mut rounds = Vec::new();
         loop {
             // The messages that follow the previous commit arrive meanwhile.
             thread::sleep(2 * DELAYS.commit());
-            let seconds = self.send(system, port)?.seconds;
+            let seconds = send()?.seconds;
             rounds.push(Load {
                 count: u64::from(self.depth * self.connections),
                 seconds,
