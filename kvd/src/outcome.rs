@@ -210,6 +210,7 @@ mod tests {
             user_changed(),
             no_read_memory(),
             overloaded(),
+            withdrawn(),
             stopping(),
             behind(16),
             kvd_core::command::slots::try_again(),
