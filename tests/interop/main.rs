@@ -13,6 +13,8 @@ mod benchmark;
 mod certificates;
 mod compare;
 mod defaults;
+#[path = "../tests/slow/delays.rs"]
+mod delays;
 #[path = "../tests/dialogue.rs"]
 mod dialogue;
 mod export;
@@ -24,6 +26,7 @@ mod import;
 mod manual;
 mod monitoring;
 mod once;
+mod ordinary;
 mod outages;
 #[path = "../tests/preload.rs"]
 mod preload;

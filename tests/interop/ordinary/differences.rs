@@ -1,0 +1,44 @@
+//! The accepted differences from Redis, each with its reason. Everything else must be the same.
+
+use super::program::{Habit, Program};
+use super::shape::{Operation, Queue};
+
+/// Whether the reply to an operation may differ from Redis's.
+pub(super) fn reply_may_differ(program: &Program, operation: Operation) -> bool {
+    use Operation::{
+        CappedPush, ExpireQueue, KeyCount, Keys, Push, QueueLength, QueueTtl, ReadCounter, Trim,
+        Wait,
+    };
+    let has_workers = program.workers.count > 0;
+    let has_other_senders = program.endings.len() > 1;
+    match operation {
+        // A stream's ids come from the clock.
+        Push | CappedPush(_) if program.shape.queue == Queue::Stream => true,
+        // Redis runs without replicas here.
+        Wait => true,
+        // A worker's pop is a commit of its own, so a pusher may see a job that Redis has handed over.
+        Push | Trim(_) | ExpireQueue | QueueLength | QueueTtl | KeyCount if has_workers => true,
+        // Only writes keep their order among connections, so a read may see a later sender's.
+        QueueLength | QueueTtl | ReadCounter | KeyCount | Keys => has_other_senders,
+        _ => false,
+    }
+}
+
+/// Whether the queue's final TTL may differ from Redis's.
+pub(super) fn queue_ttl_may_differ(program: &Program) -> bool {
+    // The TTL ends whenever the workers empty the queue.
+    program.workers.count > 0
+}
+
+/// Whether other jobs than in Redis may be delivered, or be left in the queue.
+pub(super) fn jobs_may_differ(program: &Program) -> bool {
+    if program.workers.count == 0 || !program.shape.trims_jobs_away() {
+        return false;
+    }
+    // In Redis too, a worker that comes back races with the trims.
+    program.workers.habit != Habit::OneJob
+        // Consecutive scripts stay together, so one can remove the job of the previous one.
+        || program.shape.has_scripts()
+        // A pipeline waits for the workers that it wakes, but another connection does not.
+        || program.endings.len() > 1
+}
