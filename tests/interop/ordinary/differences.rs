@@ -1,6 +1,6 @@
-//! The accepted differences from Redis, each with its reason. Everything else must be the same.
+//! The accepted differences from Redis and from releases, each with its reason.
 
-use super::program::{Habit, Program};
+use super::program::{Ending, Habit, Program};
 use super::shape::{Operation, Queue};
 
 /// Whether the reply to an operation may differ from Redis's.
@@ -41,4 +41,12 @@ pub(super) fn jobs_may_differ(program: &Program) -> bool {
         || program.shape.has_scripts()
         // A pipeline waits for the workers that it wakes, but another connection does not.
         || program.endings.len() > 1
+}
+
+/// Whether kvd may take many more commits than a release.
+pub(super) fn commits_may_exceed_release(program: &Program) -> bool {
+    // A pop has to be withdrawn alone, so closed connections that have one share no commit. 0.6.0
+    // neither withdrew pops nor kept these connections' order.
+    let earlier = &program.endings[..program.endings.len() - 1];
+    program.pops_first && earlier.iter().any(|ending| *ending != Ending::Waits)
 }

@@ -57,6 +57,11 @@ fn ordinary_programs_get_the_results_of_redis_in_few_commits() {
         }
     }
 
+    // A node that is dropped in a panic prints its log, which would bury the report.
+    kvd.discard_nodes();
+    for release in &mut releases {
+        release.build.discard_nodes();
+    }
     let mut report = String::new();
     for (kind, programs) in &failures {
         writeln!(report, "\n== {} ({})", kind.title(), programs.len()).unwrap();

@@ -55,6 +55,12 @@ pub(super) enum Trouble {
     FrozenFollower,
 }
 
+impl Trouble {
+    pub(super) fn is_stall(self) -> bool {
+        matches!(self, Trouble::HungSync | Trouble::FrozenFollower)
+    }
+}
+
 /// The clients that take jobs from the shape's queue with a blocking command.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Workers {
@@ -129,14 +135,16 @@ impl Program {
         if shape.batch_ends(uses_tracking) > 0 {
             rounds = rounds.min(SERIAL_ROUNDS_MAX);
         }
+        // Only a client that still reads can show what becomes of a pop that a stall has delayed.
+        let shows_withdrawal = trouble.is_stall() && endings.contains(&Ending::HalfCloses);
+        let pops_first = dice.one_in(if shows_withdrawal { 2 } else { 8 });
         let later_sender = dice.0.random_range(0..endings.len());
         let pause_from = dice.pick(&[0, later_sender]);
         Program {
             seed,
             place,
             trouble,
-            // A half-closed client's pop is withdrawn after 100 ms or 1 s.
-            stall_time: Duration::from_millis(dice.pick(&[0, 0, 300, 300, 1200])),
+            stall_time: dice.stall_time(pops_first),
             pause_from: dice.one_in(6).then_some(pause_from),
             workers: Workers {
                 count: dice.pick(&[0, 0, 1, 2, 2, 4, 4, 10]),
@@ -145,7 +153,7 @@ impl Program {
             },
             login: dice.pick(&[Login::DefaultUser, Login::BeforePipeline, Login::InPipeline]),
             uses_tracking,
-            pops_first: dice.one_in(6),
+            pops_first,
             shape,
             rounds,
             endings,
@@ -171,7 +179,7 @@ impl Program {
 impl fmt::Display for Program {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(out, "{:?}, {:?}", self.place, self.trouble)?;
-        if matches!(self.trouble, Trouble::HungSync | Trouble::FrozenFollower) {
+        if self.trouble.is_stall() {
             write!(out, " for {:?} more", self.stall_time)?;
         }
         if let Some(sender) = self.pause_from {
@@ -205,6 +213,19 @@ impl Dice {
         chosen.retain(|_| self.one_in(count));
         chosen.shuffle(&mut self.0);
         chosen
+    }
+
+    fn stall_time(&mut self, has_pops: bool) -> Duration {
+        let ms = if has_pops {
+            // A half-closed client's pop has 100 ms to reach a majority, and 1 s to reach the log.
+            self.pick(&[0, 300, 1200, 1200])
+        } else if self.one_in(30) {
+            // A queue that waits for this long could be taken for an overload.
+            6000
+        } else {
+            self.pick(&[0, 0, 300])
+        };
+        Duration::from_millis(ms)
     }
 
     /// The senders' endings, and their rounds: a few long pipelines, or many short ones.

@@ -3,7 +3,9 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use kvd_tests::{Client, Node, assert_equal_replicas, join, leader, pause, until};
+use kvd_tests::{
+    Client, Node, assert_equal_replicas, join, leader, pause, transfer_leadership, until,
+};
 use tempfile::TempDir;
 
 use super::pipeline::{PASSWORD, USERS};
@@ -61,7 +63,12 @@ impl Server<'_> {
         };
         match program.trouble {
             Trouble::QuickDisk => {}
-            Trouble::SlowSyncs => delay(&nodes[0], "sync", SLOW_SYNC, "/"),
+            Trouble::SlowSyncs => {
+                // A leader that alone is slow would be replaced.
+                for node in *nodes {
+                    delay(node, "sync", SLOW_SYNC, "/");
+                }
+            }
             Trouble::HungSync => delay(&nodes[0], "sync", HANG, "/"),
             Trouble::FrozenFollower => nodes[1].pause(),
         }
@@ -71,7 +78,7 @@ impl Server<'_> {
         let Server::Kvd(nodes, _) = self else {
             return;
         };
-        if matches!(program.trouble, Trouble::QuickDisk | Trouble::SlowSyncs) {
+        if !program.trouble.is_stall() {
             return;
         }
         pause("the stall goes on", program.stall_time);
@@ -86,7 +93,7 @@ impl Server<'_> {
         if let Server::Kvd(nodes, _) = self
             && program.trouble == Trouble::SlowSyncs
         {
-            release(&nodes[0]);
+            nodes.iter().for_each(release);
         }
     }
 }
@@ -125,10 +132,13 @@ impl Build {
             (&mut self.pair, 2)
         };
         let cluster = cluster.get_or_insert_with(|| Cluster::start(&self.folder, count));
+        if leader(&cluster.nodes) != 0 {
+            transfer_leadership(&cluster.nodes, 0);
+        }
         Server::Kvd(&cluster.nodes, self.kind)
     }
 
-    /// Kills the nodes, which a program has left in an unknown state.
+    /// Kills the nodes. The next program gets new ones.
     pub(super) fn discard_nodes(&mut self) {
         self.sole_node = None;
         self.pair = None;
@@ -145,7 +155,6 @@ impl Cluster {
         };
         let mut nodes: Vec<Node> = (0..count).map(node).collect();
         join(&mut nodes);
-        assert_eq!(leader(&nodes), 0);
         add_users(&mut nodes[0].client());
         for node in &nodes {
             node.keep_clients_when_cut_off();

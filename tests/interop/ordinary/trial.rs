@@ -2,6 +2,7 @@
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
+use super::differences::commits_may_exceed_release;
 use super::finding::{FaultKind, Finding};
 use super::pipeline::Pipeline;
 use super::program::Program;
@@ -108,6 +109,9 @@ impl Trial {
         mut ours: Commits,
         release: &mut Release,
     ) -> Option<Finding> {
+        if commits_may_exceed_release(&self.program) {
+            return None;
+        }
         let mut theirs = self.measure(&mut release.build)?;
         release.right_programs += 1;
         for _ in 1..MEASUREMENTS {
