@@ -498,9 +498,13 @@ impl<'a> View<'a> {
                 self.stored_records(from, gap.min(end), &mut |place, key, header, payload| {
                     Work::Scanned.count(1);
                     Work::Read.count(payload.len());
-                    flow = out(place, key, header, payload, self.live(header));
+                    flow = match work::check_limit() {
+                        Ok(()) => out(place, key, header, payload, self.live(header)),
+                        Err(_) => Flow::Stop,
+                    };
                     flow
                 })?;
+                work::check_limit().map_err(storage::Error::from)?;
             }
             from = from.max(resume_at);
         }

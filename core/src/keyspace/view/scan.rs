@@ -75,3 +75,28 @@ impl View<'_> {
         Ok(found)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use crate::keyspace::{Expire, Limits, Txn};
+    use crate::storage::{MemoryEngine, Store};
+    use crate::work;
+
+    #[test]
+    fn a_scan_stops_at_the_limit_of_its_work() {
+        const KEYS: usize = 5000;
+        let store = Store::new(Arc::new(MemoryEngine::new()));
+        let base = store.latest();
+        let mut txn = Txn::new(&base, 1, 1000, 0, Limits::default()).unwrap();
+        for key in 0..KEYS {
+            txn.set_string(&key.to_be_bytes(), b"v", Expire::Clear)
+                .unwrap();
+        }
+        let mut visited = 0;
+        let scanned = work::stopping_above(1000, || txn.view().scan(0, KEYS, |_, _| visited += 1));
+        assert!(scanned.is_err());
+        assert!((1..KEYS / 10).contains(&visited), "{visited}");
+    }
+}
