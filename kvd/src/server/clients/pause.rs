@@ -11,8 +11,8 @@ use crate::env::Watched as _;
 /// The end of each kind of pause.
 #[derive(Debug, Default, Clone, Copy)]
 struct Deadlines {
-    /// Counts the pauses. One that is extended keeps its number.
-    number: u64,
+    /// When the last pause began. One that is extended keeps that time.
+    began: Option<Instant>,
     all: Option<Instant>,
     writes: Option<Instant>,
 }
@@ -28,7 +28,7 @@ impl Deadlines {
 /// A pause that was in effect at some moment.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct RunningPause {
-    pub(crate) number: u64,
+    pub(crate) began: Instant,
     holds_reads: bool,
 }
 
@@ -52,7 +52,7 @@ impl Pause {
         self.any.store(true, Ordering::Relaxed);
         self.deadlines.send_modify(|deadlines| {
             if deadlines.holding(true).is_none() {
-                deadlines.number += 1;
+                deadlines.began = Some(Instant::now());
             }
             let until = match all {
                 true => &mut deadlines.all,
@@ -87,8 +87,9 @@ impl Pause {
             return None;
         }
         let deadlines = self.deadlines.current();
-        deadlines.holding(true).map(|_| RunningPause {
-            number: deadlines.number,
+        deadlines.holding(true)?;
+        Some(RunningPause {
+            began: deadlines.began?,
             holds_reads: deadlines.holding(false).is_some(),
         })
     }

@@ -321,6 +321,7 @@ impl Socket {
     }
 
     fn poll_read(&mut self, cx: &mut Context<'_>, needed: usize) -> Poll<Result<(), Disconnected>> {
+        let is_paused = self.reads_in_pause();
         // Later requests wait in the kernel instead of filling a large buffer.
         let mut room = (&mut self.input).limit(needed.max(INPUT_KEPT));
         let read = ready!(pin!(self.stream.read_buf(&mut room)).poll(cx));
@@ -328,7 +329,9 @@ impl Socket {
             self.record_close(read.is_err());
             return Poll::Ready(Err(Disconnected));
         };
-        self.count_paused_input(count);
+        if is_paused {
+            self.count_paused_input(count);
+        }
         self.report.input_keys = None;
         self.silent_since = None;
         self.metrics.input_bytes.fetch_add(count as u64, Relaxed);
@@ -336,6 +339,7 @@ impl Socket {
     }
 
     fn poll_read_ahead(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), Disconnected>> {
+        let is_paused = self.reads_in_pause();
         let partial = self.read_ahead.pop_back_if(|last| last.len() < INPUT_STEP);
         let mut chunk = partial.unwrap_or_else(|| BytesMut::with_capacity(INPUT_STEP));
         let read = pin!(self.stream.read_buf(&mut chunk)).poll(cx);
@@ -352,8 +356,10 @@ impl Socket {
         }
         let count = read.map_err(|_| Disconnected)?;
         self.silent_since = None;
-        if keep && count > 0 {
+        if is_paused {
             self.count_paused_input(count);
+        }
+        if keep && count > 0 {
             self.set_read_ahead_bytes(self.read_ahead_bytes + count);
             self.report.input_keys = None;
             self.report_rest();

@@ -1,10 +1,15 @@
-//! Asks the kernel how long a client was silent before it closed.
+//! Asks the kernel how long a client has been silent.
 //!
 //! A connection cannot time that itself while a sync blocks its thread, or while the process is frozen.
 //! It then finds the request and the close together.
 
 use std::os::fd::{AsRawFd as _, BorrowedFd};
 use std::time::Duration;
+
+use tokio::time::Instant;
+
+/// The kernel's ages may be wrong by a tick of its clock.
+const TICK_MAX: Duration = Duration::from_millis(10);
 
 /// The time from a closed client's last byte to its close, if the kernel's timers show it.
 pub(super) fn before_close(socket: BorrowedFd<'_>) -> Option<Duration> {
@@ -18,6 +23,13 @@ pub(super) fn before_close(socket: BorrowedFd<'_>) -> Option<Duration> {
         .tcpi_last_data_recv
         .checked_sub(info.tcpi_last_ack_recv)?;
     Some(Duration::from_millis(silence_ms.into()))
+}
+
+/// The bytes that wait in the kernel, if all of them had arrived at `moment`.
+pub(super) fn unread_since(socket: BorrowedFd<'_>, moment: Instant) -> Option<usize> {
+    let unread = rustix::io::ioctl_fionread(socket).ok()?;
+    let silence = Duration::from_millis(tcp_info(socket)?.tcpi_last_data_recv.into());
+    (silence >= moment.elapsed() + TICK_MAX).then_some(unread as usize)
 }
 
 #[expect(unsafe_code, reason = "rustix lacks this option")]
