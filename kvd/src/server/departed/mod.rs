@@ -104,9 +104,6 @@ struct Departures {
     /// The batches that were dropped since the last warning, and the last one's error.
     #[new(default)]
     dropped: Option<(u64, String)>,
-    /// The last chain had no room for a further write, so its commit was work.
-    #[new(default)]
-    was_chain_full: bool,
     #[new(default)]
     has_task: bool,
 }
@@ -354,19 +351,16 @@ impl DepartedClients {
         let mut led_at = Instant::now();
         let mut review_at = led_at + REVIEW_INTERVAL;
         let mut log_at = led_at + LOG_INTERVAL;
-        let mut applied = None;
         loop {
             tokio::select! {
                 biased;
                 () = sleep_until(review_at) => {
                     let now = Instant::now();
                     review_at = now + REVIEW_INTERVAL;
-                    let status = self.host.status();
-                    if status.leader.is_some() {
+                    if self.host.status().leader.is_some() {
                         led_at = now;
                     }
-                    let before = applied.replace(status.applied).unwrap_or(status.applied);
-                    self.review(now - led_at, status.applied.saturating_sub(before));
+                    self.review(now - led_at);
                     if now >= log_at {
                         log_at = now + LOG_INTERVAL;
                         if self.log_and_retire() {
@@ -383,6 +377,7 @@ impl DepartedClients {
 
     fn release_writes(self: &Arc<Self>) {
         let mut chain = Chain::new(&*self.host);
+        let commit_time = self.host.commit_time();
         let state = &mut *self.state.locked();
         for (_, write) in state.held.extract_if(.., |_, write| {
             write.ticket.is_cancelled() || write.turn.is_closed()
@@ -401,9 +396,13 @@ impl DepartedClients {
         if state.held.is_empty() {
             return;
         }
-        order::release(state.by_client.values_mut(), &mut state.held, &mut chain);
+        let has_advanced =
+            order::release(state.by_client.values_mut(), &mut state.held, &mut chain);
+        // A full chain is as much as one commit can do, so its time is work.
+        if has_advanced && !chain.is_full() {
+            state.backlog.excuse_wait(COMMIT_TIME_FACTOR * commit_time);
+        }
         if !chain.is_empty() {
-            state.was_chain_full = chain.is_full();
             env::spawn(self.clone().propose(chain));
         }
     }
@@ -417,10 +416,8 @@ impl DepartedClients {
         self.changed.notify_one();
     }
 
-    /// Applies the rules of admission control, and the deadlines of the proposer's queue. The node has
-    /// applied this many `entries` since the last call.
-    fn review(self: &Arc<Self>, without_leader: Duration, entries: u64) {
-        let commit_time = COMMIT_TIME_FACTOR * self.host.commit_time();
+    /// Applies the rules of admission control, and the deadlines of the proposer's queue.
+    fn review(self: &Arc<Self>, without_leader: Duration) {
         let settings = self.settings.get();
         let has_hang = self.host.hang().is_some();
         let busy = self.scripts.running.busy(true);
@@ -447,11 +444,6 @@ impl DepartedClients {
         }
         if !without_leader.is_zero() || self.clients.pause.holds(true) {
             state.backlog.excuse_delay();
-        }
-        if !state.was_chain_full {
-            state
-                .backlog
-                .excuse_wait(commit_time.mul_f64(entries as f64));
         }
         state.backlog.review();
         for (place, write) in std::mem::take(&mut state.held) {

@@ -77,12 +77,13 @@ struct Claim {
 }
 
 /// Releases the `held` writes that no earlier write of a closed connection overlaps. Moves those
-/// that may be proposed as one pipeline to `chain`.
+/// that may be proposed as one pipeline to `chain`. Returns whether the oldest write of all closed
+/// connections is among them.
 pub(super) fn release<'d>(
     departures: impl Iterator<Item = &'d mut Departure>,
     held: &mut BTreeMap<u64, HeldWrite>,
     chain: &mut Chain,
-) {
+) -> bool {
     let mut claims: BTreeMap<u64, Claim> = held
         .keys()
         .map(|place| (*place, Claim::default()))
@@ -98,6 +99,10 @@ pub(super) fn release<'d>(
             claims.entry(departure.place).or_default().rest = writes.rest.clone();
         }
     }
+    let oldest = claims.iter().find(|(_, claim)| !claim.batch.is_empty());
+    let oldest_held = oldest
+        .map(|(place, _)| *place)
+        .filter(|place| held.contains_key(place));
     let mut chained = KeyUnion::default();
     let mut unchained = KeyUnion::default();
     for (place, claim) in claims {
@@ -124,4 +129,5 @@ pub(super) fn release<'d>(
         }
         unchained.add(&claim.rest);
     }
+    oldest_held.is_some_and(|place| !held.contains_key(&place))
 }
