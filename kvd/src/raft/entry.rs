@@ -267,10 +267,24 @@ impl Group {
         self.commands.truncate(bytes);
     }
 
-    /// The clients of a batch that has several.
+    /// The clients of a batch of closed connections.
     #[inline]
     pub(crate) fn senders(&self) -> &[Sender] {
         self.steps.as_ref().map_or(&[], StepMarks::senders)
+    }
+
+    /// Its client as the sender of the commands from `position` on. This node must have encoded it.
+    pub(crate) fn as_sender(&self, position: usize) -> Sender {
+        let mut watched = Vec::new();
+        self.preconditions(|key, token| watched.push((Bytes::copy_from_slice(key), token)))
+            .expect("this node has encoded it");
+        Sender {
+            position: position as u64,
+            author: self.author,
+            watched,
+            grant: self.grant,
+            caller: self.caller.as_deref().cloned(),
+        }
     }
 
     /// The client whose permissions limit the script at `position`.

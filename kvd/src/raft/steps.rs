@@ -74,7 +74,7 @@ pub(crate) struct Sender {
 /// What the steps refer to, from feature level 14 on.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct StepDetails {
-    /// By position. A batch of one client has none.
+    /// By position. The batch of an open connection has none.
     pub(crate) senders: Vec<Sender>,
     /// The queues of the waiters that the batch may wake on its own node.
     pub(crate) queues: Vec<Queue>,

@@ -36,8 +36,9 @@ pub enum Extent {
     Part,
     /// Those before a large read, or before a script whose message would overtake a PUBLISH.
     BeforeLeftOutStep,
-    /// Those before a step that would pass a woken worker.
-    BeforeWaiters,
+    /// Those before a step that would pass a woken worker. If apply has decided that, it gives the number
+    /// of the worker's queue.
+    BeforeWaiters(Option<usize>),
 }
 
 /// Why the commands of a batch, whether it reads or writes, have no replies of their own.
@@ -104,7 +105,9 @@ impl Proposed {
             BatchOutcome::Executed(replies) => (Extent::Whole, replies),
             BatchOutcome::ExecutedInPart(replies) => (Extent::Part, replies),
             BatchOutcome::LeftOutStep(replies) => (Extent::BeforeLeftOutStep, replies),
-            BatchOutcome::BeforeWaiters(replies) => (Extent::BeforeWaiters, replies),
+            BatchOutcome::BeforeWaiters(replies, queue) => {
+                (Extent::BeforeWaiters(Some(queue)), replies)
+            }
             BatchOutcome::Aborted => return skipped(BatchError::Aborted),
             BatchOutcome::Misplaced => return skipped(BatchError::Misplaced),
             // The host should have proposed it again.

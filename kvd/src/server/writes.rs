@@ -128,10 +128,11 @@ impl Writer {
         ticket.arrived -= form.waited;
         group.ticket = Some(ticket);
         // A tracking client's scripts add a reply, which only its place distinguishes from a command's.
+        // A batch with marks avoids that reply; see `submit`.
         if division != Division::Forbidden
             && group.len() > 1
             && self.host.feature_level() >= DOCUMENTS_LEVEL
-            && (group.author.is_none() || !has_scripts([&group]))
+            && (group.steps.is_some() || !adds_reply(&group))
         {
             group.set_divisible();
         }
@@ -177,10 +178,19 @@ impl Writer {
         division: Division,
         remainder: Remainder,
     ) -> Proposed {
-        let group = match self.admit(session, group, division, remainder).await {
+        let mut group = match self.admit(session, group, division, remainder).await {
             ControlFlow::Continue(group) => group,
             ControlFlow::Break(proposed) => return proposed,
         };
+        if let Some(steps) = &group.steps
+            && adds_reply(&group)
+        {
+            // The client has closed, so it will cache nothing that its scripts read.
+            let mut marks = steps.first(group.len());
+            marks.details.senders.push(group.as_sender(0));
+            group.steps = Some(marks.finish());
+            group.author = None;
+        }
         let steps = OwnSteps {
             division,
             marks: group.steps.clone(),
@@ -215,6 +225,11 @@ impl Writer {
         }
         ControlFlow::Continue(group)
     }
+}
+
+/// Whether the leader adds a reply that lists what the batch's scripts have read.
+fn adds_reply(group: &Group) -> bool {
+    group.author.is_some() && has_scripts([group])
 }
 
 fn requests<'r>(logged: &[LoggedRequest<'r>]) -> impl Iterator<Item = &'r Request> {

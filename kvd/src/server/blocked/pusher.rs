@@ -9,7 +9,7 @@ use tokio::time::timeout;
 use super::woken::{Command, Passing, WokenKeys, signal_written};
 use super::{BlockedClients, YIELD_TIME_MAX, Yields};
 use crate::raft::entry::Group;
-use crate::raft::steps::{StepMark, StepMarks};
+use crate::raft::steps::{StepCondition, StepMark, StepMarks};
 use crate::server::proposed::{Extent, Proposed};
 
 /// Where the steps of a command batch come from.
@@ -20,19 +20,20 @@ pub(crate) trait Pusher {
     fn yields(&self) -> &Mutex<Yields>;
 }
 
-/// A step that may pass a waiter.
-struct Boundary {
-    position: usize,
-    /// The ticket of the step's batch.
-    batch: u64,
-    passing: Passing,
+/// Where a proposal may end for a waiter.
+#[derive(Default)]
+struct Boundaries {
+    /// The position of the step that it has been ended before, and the ticket of that step's waiter.
+    end: Option<(usize, u64)>,
+    /// The oldest waiter of each queue that its conditions refer to.
+    waiters: Vec<u64>,
 }
 
 impl BlockedClients {
     /// Proposes the first steps of `group`. As in Redis, the clients that they unblock come before the
     /// next command of their sender.
     pub(crate) async fn propose(&self, mut group: Group, pusher: &impl Pusher) -> Proposed {
-        let mut boundaries = Vec::new();
+        let mut boundaries = Boundaries::default();
         if group.len() > 1 && self.awaited().any() {
             boundaries = self.set_boundaries(&mut group, pusher);
         }
@@ -47,17 +48,23 @@ impl BlockedClients {
         else {
             return proposed;
         };
-        let reached = boundaries
-            .iter()
-            .find(|boundary| boundary.position == replies.len());
-        if reached.is_some() && *extent == Extent::Whole {
-            *extent = Extent::BeforeWaiters;
-        }
-        let has_ended = *extent == Extent::BeforeWaiters;
-        if let Some(boundary) = reached.filter(|_| has_ended) {
+        let record = |waiter, had_job| {
             let mut yields = pusher.yields().locked();
-            yields.record(boundary.passing.waiter, boundary.batch, self.next_ticket());
+            yields.record(waiter, self.next_ticket(), had_job);
+        };
+        match (&*extent, boundaries.end) {
+            (Extent::BeforeWaiters(Some(queue)), _) => {
+                if let Some(waiter) = boundaries.waiters.get(*queue) {
+                    record(*waiter, true);
+                }
+            }
+            (Extent::Whole, Some((position, waiter))) if position == replies.len() => {
+                *extent = Extent::BeforeWaiters(None);
+                record(waiter, false);
+            }
+            _ => {}
         }
+        let has_ended = matches!(extent, Extent::BeforeWaiters(_));
         if self.awaited().any() && signal_written(self, &sent, *index) {
             let mut patience = YIELD_TIME_MAX;
             if has_ended {
@@ -71,70 +78,65 @@ impl BlockedClients {
     }
 
     /// Ends `group` before the first step that must wait for a worker, and gives earlier steps their
-    /// conditions. Returns all those steps.
-    fn set_boundaries(&self, group: &mut Group, pusher: &impl Pusher) -> Vec<Boundary> {
+    /// conditions.
+    fn set_boundaries(&self, group: &mut Group, pusher: &impl Pusher) -> Boundaries {
         let yields = pusher.yields().locked();
         let allows_conditions =
             group.is_divisible() && self.host.feature_level() >= STEP_DETAILS_LEVEL;
         let mut woken = WokenKeys::new(self, &yields, allows_conditions);
-        let boundaries = find_boundaries(group, pusher, &mut woken);
-        let Some(last) = boundaries.last() else {
-            return boundaries;
+        let (conditions, end) = passing_steps(group, pusher, &mut woken);
+        let mut boundaries = Boundaries {
+            end,
+            waiters: Vec::new(),
         };
-        if last.passing.condition.is_none() {
-            group.truncate(last.position);
+        if let Some((position, _)) = end {
+            group.truncate(position);
+        } else if conditions.is_empty() {
+            return boundaries;
         }
-        let mut conditions = boundaries
-            .iter()
-            .filter_map(|boundary| Some((boundary.position, boundary.passing.condition?)))
-            .peekable();
-        let has_conditions = conditions.peek().is_some();
-        if has_conditions && group.steps.is_none() {
-            group.steps = Some(StepMarks::new(&vec![StepMark::Begins; group.len()], None));
+        let mut marks = match &group.steps {
+            Some(steps) => steps.first(group.len()),
+            None if conditions.is_empty() => return boundaries,
+            // Without marks, each command of a divisible batch is a step.
+            None => StepMarks::new(&vec![StepMark::Begins; group.len()], None).first(group.len()),
+        };
+        if !conditions.is_empty() {
+            let (queues, waiters) = woken.queues.into_iter().unzip();
+            marks.details.queues = queues;
+            boundaries.waiters = waiters;
         }
-        if let Some(steps) = &group.steps {
-            let mut marks = steps.first(group.len());
-            for (position, condition) in conditions {
-                marks.require(position, condition);
-            }
-            if has_conditions {
-                marks.details.queues = woken.queues;
-            }
-            group.steps = Some(marks.finish());
+        for (position, condition) in conditions {
+            marks.require(position, condition);
         }
+        group.steps = Some(marks.finish());
         boundaries
     }
 }
 
-/// The steps that may pass a waiter, up to the first that has no condition.
-fn find_boundaries(
+/// The conditions of the steps that may pass a waiter, by position, and [`Boundaries::end`].
+fn passing_steps(
     group: &Group,
     pusher: &impl Pusher,
     woken: &mut WokenKeys<'_>,
-) -> Vec<Boundary> {
-    let mut boundaries = Vec::new();
+) -> (Vec<(usize, StepCondition)>, Option<(usize, u64)>) {
+    let mut conditions = Vec::new();
     let mut commands = Command::all(group);
     let mut step = Vec::new();
     let mut position = 0;
     while let Some(first) = commands.next() {
         let batch = pusher.step_at(position).expect("the last step has ended");
-        let len = (position + 1..group.len())
+        let further = (position + 1..group.len())
             .take_while(|next| pusher.step_at(*next).is_none())
             .count();
         step.clear();
         step.push(first);
-        step.extend(commands.by_ref().take(len));
-        if let Some(passing) = woken.add(&step, batch) {
-            boundaries.push(Boundary {
-                position,
-                batch,
-                passing,
-            });
-            if passing.condition.is_none() {
-                break;
-            }
+        step.extend(commands.by_ref().take(further));
+        match woken.add(&step, batch) {
+            Some(Passing::Waits(waiter)) => return (conditions, Some((position, waiter))),
+            Some(Passing::If(condition)) => conditions.push((position, condition)),
+            None => {}
         }
         position += step.len();
     }
-    boundaries
+    (conditions, None)
 }

@@ -14,7 +14,8 @@
 //! | a trim, likewise | apply ends the batch if the trim would remove a job |
 //! | any, once the batch has ended in vain | apply ends the batch if there is a job |
 //!
-//! Only apply can decide the last two, since other clients' commands may come before the batch.
+//! Only apply can decide the last two, since other clients' commands may come before the batch. A waiter
+//! for which apply has ended the batch has had its turn, even if another node's worker was quicker.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -69,13 +70,12 @@ impl<'g> Command<'g> {
     }
 }
 
-/// A step that may pass a waiter.
-#[derive(Clone, Copy)]
-pub(super) struct Passing {
-    /// The ticket of that waiter.
-    pub(super) waiter: u64,
-    /// Without one, the proposal must end before the step.
-    pub(super) condition: Option<StepCondition>,
+/// What becomes of a step that may pass a waiter.
+pub(super) enum Passing {
+    /// The proposal ends before it, for the waiter with this ticket.
+    Waits(u64),
+    /// Apply decides.
+    If(StepCondition),
 }
 
 /// The keys of the waiters that the steps of one proposal can serve.
@@ -91,9 +91,9 @@ pub(super) struct WokenKeys<'a> {
     /// The oldest waiter of the key that was filled last.
     #[new(default)]
     last_woken: Option<u64>,
-    /// The queues of the filled keys, while `allows_conditions` holds.
+    /// The queues of the filled keys, each with its oldest waiter, while `allows_conditions` holds.
     #[new(default)]
-    pub(super) queues: Vec<Queue>,
+    pub(super) queues: Vec<(Queue, u64)>,
     /// The keys whose waiters have not been visited. There may be thousands, and few steps need it.
     #[new(default)]
     unvisited: Vec<Key>,
@@ -135,8 +135,8 @@ impl WokenKeys<'_> {
 
     fn passing(&mut self, step: &[Command<'_>]) -> Option<Passing> {
         self.last_woken?;
-        let is_relaxed = self.yields.has_served(EXACT_YIELDS, self.batch);
-        let mut trimmed = None;
+        let is_relaxed = self.yields.has_reached(EXACT_YIELDS, self.batch);
+        let mut has_trim = false;
         for command in step.iter().filter(|command| !command.is_select()) {
             let Some(waiter) = self.passed_waiter(command) else {
                 continue;
@@ -146,18 +146,15 @@ impl WokenKeys<'_> {
                 continue;
             }
             if may_stay && self.allows_conditions && is_trim(command.spec, &command.args) {
-                trimmed = Some(waiter);
+                has_trim = true;
                 continue;
             }
-            let was_in_vain = self.yields.to(waiter, self.batch) > 0;
-            let condition =
-                (self.allows_conditions && was_in_vain).then_some(StepCondition::NoSupply);
-            return Some(Passing { waiter, condition });
+            if self.allows_conditions && self.yields.has_tried(waiter, self.batch) {
+                return Some(Passing::If(StepCondition::NoSupply));
+            }
+            return Some(Passing::Waits(waiter));
         }
-        trimmed.map(|waiter| Passing {
-            waiter,
-            condition: Some(StepCondition::KeepsSupply),
-        })
+        has_trim.then_some(Passing::If(StepCondition::KeepsSupply))
     }
 
     /// The woken waiter whose job, or whose other keys, a command could see or change.
@@ -198,12 +195,14 @@ impl WokenKeys<'_> {
                 self.last_woken = Some(*waiter);
                 continue;
             }
-            let queues = self.blocked.awaited().queues_of(key.0, &key.1);
-            let oldest = queues.iter().filter_map(|queue| self.oldest_in(queue));
-            let Some(waiter) = oldest.min() else {
+            let mut queues = Vec::new();
+            for queue in self.blocked.awaited().queues_of(key.0, &key.1) {
+                queues.extend(self.oldest_in(&queue).map(|waiter| (queue, waiter)));
+            }
+            let Some(waiter) = queues.iter().map(|(_, waiter)| *waiter).min() else {
                 continue;
             };
-            self.allows_conditions &= queues.iter().all(Supply::is_known_for)
+            self.allows_conditions &= queues.iter().all(|(queue, _)| Supply::is_known_for(queue))
                 && self.queues.len() + queues.len() <= QUEUES_MAX;
             if self.allows_conditions {
                 self.queues.extend(queues);

@@ -44,7 +44,7 @@ use self::gate::RequestGate;
 use self::indexes::{check_index_change, needs_index_check};
 use self::input::{NextInput, begins_with_data_command, may_be_write, next_input};
 use self::output::ReplyWriter;
-use self::pause::Paused;
+use self::pause::{PauseEnd, Paused};
 use self::plan::Planner;
 use self::request_memory::RequestKind;
 use self::socket::{Disconnected, Socket};
@@ -55,6 +55,7 @@ use super::session::Session;
 use super::shared::Shared;
 use crate::admission::limits::{OWN_REQUEST_BYTES, SENDER_TIME};
 use crate::env::{self, BoxFuture, Stream};
+use crate::outcome;
 
 /// When the server stops, requests that are already on their way get this long to arrive.
 const STOP_GRACE: Duration = Duration::from_millis(100);
@@ -317,7 +318,12 @@ impl Connection {
             }
             let socket = self.output.socket();
             socket.report_running(request);
-            if !paused.wait(&self.shared, &self.session, socket).await {
+            let end = paused.wait(&self.shared, &self.session, socket).await;
+            if end == PauseEnd::Withdrawn {
+                self.planner
+                    .refuse(&mut self.session, request.spec, outcome::withdrawn());
+            }
+            if end != PauseEnd::Resumed {
                 self.session.close();
                 return Ok(false);
             }

@@ -29,6 +29,16 @@ pub(super) struct Paused {
     is_unplanned: bool,
 }
 
+/// How a wait for a pause has ended.
+#[derive(PartialEq, Eq)]
+pub(super) enum PauseEnd {
+    Resumed,
+    /// The connection is to close without a further reply.
+    Closed,
+    /// The same, but a blocking command from before the pause gets [`outcome::withdrawn`] first.
+    Withdrawn,
+}
+
 impl Paused {
     /// `None` if no pause holds a request that is about to be planned. The pause that it was
     /// `abandoned_in` counts even if it is over.
@@ -93,41 +103,46 @@ impl Paused {
         })
     }
 
-    /// Returns false if the connection is to close. One whose client has left still finishes the writes
-    /// that arrived before the pause, except for a blocking command and what follows it.
+    /// A connection whose client has left still finishes the writes that arrived before the pause, except
+    /// for a blocking command and what follows it.
     pub(super) async fn wait(
         self,
         shared: &Shared,
         session: &Session,
         socket: &mut Socket,
-    ) -> bool {
-        let clients = &shared.clients;
-        let client = &session.entry.cancellation;
-        let over = || clients.pause.over(self.writes);
+    ) -> PauseEnd {
         session.entry.info().paused = true;
-        let mut goes_on = socket
-            .while_served(clients, over(), Duration::ZERO)
-            .await
-            .is_some();
+        let clients = &shared.clients;
+        let over = clients.pause.over(self.writes);
+        let waited = socket.while_served(clients, over, Duration::ZERO).await;
         let has_left = socket.is_half_closed() || socket.has_given_up();
-        if self.is_unplanned && socket.abandoning_pause().is_some() {
-            goes_on = false;
-        } else if !goes_on
-            && has_left
-            && !self.is_blocking
-            && (self.writes || socket.has_pending_writes())
-        {
-            tokio::select! {
-                biased;
-                () = over() => goes_on = true,
-                () = clients.stopped() => shared.departed.record_drop(&outcome::stopping()),
-                () = client.cancelled() => if !session.entry.is_killed() {
-                    shared.departed.record_drop(&outcome::overloaded());
-                },
-            }
-        }
+        let end = if self.is_unplanned && socket.abandoning_pause().is_some() {
+            PauseEnd::Closed
+        } else if waited.is_some() {
+            PauseEnd::Resumed
+        } else if !has_left || session.entry.is_killed() {
+            PauseEnd::Closed
+        } else if self.is_blocking {
+            PauseEnd::Withdrawn
+        } else if self.writes || socket.has_pending_writes() {
+            self.wait_without_client(shared, session).await
+        } else {
+            PauseEnd::Closed
+        };
         session.entry.info().paused = false;
-        goes_on
+        end
+    }
+
+    async fn wait_without_client(&self, shared: &Shared, session: &Session) -> PauseEnd {
+        tokio::select! {
+            biased;
+            () = shared.clients.pause.over(self.writes) => return PauseEnd::Resumed,
+            () = shared.clients.stopped() => shared.departed.record_drop(&outcome::stopping()),
+            () = session.entry.cancellation.cancelled() => if !session.entry.is_killed() {
+                shared.departed.record_drop(&outcome::overloaded());
+            },
+        }
+        PauseEnd::Closed
     }
 }
 

@@ -3,13 +3,12 @@
 //! As separate batches, writes to one key would need a commit each, because apply may defer a batch
 //! and execute the next. It cuts a single batch only between steps, so that keeps their order.
 //!
-//! Each write becomes a [`Sender`] with its own user, limits, watched keys and tracking, so any write may
+//! Each write becomes a *sender* with its own user, limits, watched keys and tracking, so any write may
 //! follow any other. Earlier feature levels lack senders; see `older_levels`.
 
 use std::pin::pin;
 use std::sync::{Arc, Mutex};
 
-use bytes::Bytes;
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 use kvd_core::command::{self, Role};
@@ -24,7 +23,7 @@ use crate::admission::limits::BATCH_BYTES_MAX;
 use crate::admission::{Cancellation, Ticket, WorkClass};
 use crate::push::ScriptReads;
 use crate::raft::entry::{Group, GroupBuilder, Rule};
-use crate::raft::steps::{Sender, StepMark, StepMarksBuilder};
+use crate::raft::steps::{StepMark, StepMarksBuilder};
 use crate::server::blocked::{BlockedClients, Pusher, Yields};
 use crate::server::host::Host;
 use crate::server::proposed::{BatchError, Extent, Proposed};
@@ -256,7 +255,7 @@ impl Chain {
                 tickets.push(Some(submission.arrival));
             }
             if self.shared.is_none() {
-                marks.details.senders.push(sender(group, builder.len()));
+                marks.details.senders.push(group.as_sender(builder.len()));
             }
             let mut commands = group.commands();
             for position in 0..group.len() {
@@ -287,21 +286,6 @@ impl Chain {
             shared.give_to(&mut batch);
         }
         (batch, tickets)
-    }
-}
-
-/// The client of `group`, whose commands begin at `position` of a chain.
-fn sender(group: &Group, position: usize) -> Sender {
-    let mut watched = Vec::new();
-    group
-        .preconditions(|key, token| watched.push((Bytes::copy_from_slice(key), token)))
-        .expect("this node has encoded it");
-    Sender {
-        position: position as u64,
-        author: group.author,
-        watched,
-        grant: group.grant,
-        caller: group.caller.as_deref().cloned(),
     }
 }
 

@@ -4,8 +4,6 @@
 mod tests;
 
 use kvd_core::command::data::search;
-use kvd_core::command::data::supply::Supply;
-use kvd_core::command::data::wait_queue::{Queue, is_trim};
 use kvd_core::command::replicated::eval::is_interpreted;
 use kvd_core::command::{self, BoundedRead, Call, Flags, REPLY_BYTES_MAX, Spec, slots};
 use kvd_core::keyspace::{Failure, Step, Txn};
@@ -15,6 +13,7 @@ use kvd_core::search::StepScope;
 use kvd_core::shards::{self, wire::Wire as _};
 use kvd_core::storage;
 
+use super::conditions;
 use super::deferral::{defers_rest, defers_whole, may_end};
 use super::executor::Stop;
 use super::outcome::{BatchOutcome, aborted, is_left_out};
@@ -81,8 +80,8 @@ enum StepStart {
     Finished,
     /// The batch ends before it.
     LeftOut,
-    /// The batch ends before it, because its condition does not hold.
-    BehindWaiters,
+    /// The batch ends before it, because its condition does not hold for this queue.
+    BehindWaiters(usize),
 }
 
 /// The commands of a batch that are left, and the replies so far.
@@ -135,11 +134,13 @@ impl RunningBatch<'_> {
             txn.begin_sender();
         }
         let condition = steps.condition(position);
-        if condition == Some(StepCondition::NoSupply) && has_supply(steps.queues(), txn)? {
+        if condition == Some(StepCondition::NoSupply)
+            && let Some(queue) = conditions::first_supplied(steps.queues(), txn)?
+        {
             // The leader logs only what passes `execute`, and apply must get to this step too.
             self.pass_commands(1, txn, execute)?;
             self.replies.truncate(position);
-            return Ok(StepStart::BehindWaiters);
+            return Ok(StepStart::BehindWaiters(queue));
         }
         if steps.is_watched(position) {
             // An earlier step may have removed a watched key.
@@ -150,11 +151,16 @@ impl RunningBatch<'_> {
             }
         }
         if condition == Some(StepCondition::KeepsSupply) {
+            let mut trimmed = None;
             let attempt = |call: &Call<'_>, txn: &mut Txn<'_>| {
-                unless_supply_is_trimmed(steps.queues(), call, txn, &mut *execute)
+                let supplies = conditions::Endangered::by(call.args, steps.queues(), txn)?;
+                let reply = execute(call, txn)?;
+                trimmed = supplies.first_trimmed(txn)?;
+                Ok(trimmed.is_none().then_some(reply))
             };
-            if !self.try_step(count, txn, attempt)? {
-                return Ok(StepStart::BehindWaiters);
+            self.try_step(count, txn, attempt)?;
+            if let Some(queue) = trimmed {
+                return Ok(StepStart::BehindWaiters(queue));
             }
         } else if matches!(
             mark,
@@ -254,42 +260,6 @@ impl RunningBatch<'_> {
     }
 }
 
-fn has_supply(queues: &[Queue], txn: &Txn<'_>) -> Result<bool, GroupError> {
-    for queue in queues {
-        if Supply::of(queue, &txn.view())?.is_some() {
-            return Ok(true);
-        }
-    }
-    Ok(false)
-}
-
-/// Executes a command. `None` if it is a trim, and has removed an element that a queue's waiters would
-/// have got.
-fn unless_supply_is_trimmed(
-    queues: &[Queue],
-    call: &Call<'_>,
-    txn: &mut Txn<'_>,
-    execute: Interceptor<'_>,
-) -> Result<Option<Reply>, GroupError> {
-    let mut supplies = Vec::new();
-    if let Ok(spec) = command::lookup(call.args) {
-        let (spec, args) = command::unwrapped(spec, call.args);
-        let is_trimmed = |queue: &&Queue| spec.keys_of(args).any(|key| key == queue.key);
-        if is_trim(spec, args) {
-            for queue in queues.iter().filter(is_trimmed) {
-                supplies.extend(Supply::of(queue, &txn.view())?);
-            }
-        }
-    }
-    let reply = execute(call, txn)?;
-    for supply in supplies {
-        if !supply.is_intact(&txn.view())? {
-            return Ok(None);
-        }
-    }
-    Ok(Some(reply))
-}
-
 fn one_edit_row(args: &[&[u8]]) -> Option<&'static Spec> {
     let spec = command::lookup(args).ok();
     spec.filter(|spec| spec.has(Flags::ONE_EDIT))
@@ -358,9 +328,9 @@ pub(crate) fn run_group(
                     txn.record_removals()?;
                     return Ok(BatchOutcome::LeftOutStep(progress.replies));
                 }
-                StepStart::BehindWaiters => {
+                StepStart::BehindWaiters(queue) => {
                     txn.record_removals()?;
-                    return Ok(BatchOutcome::BeforeWaiters(progress.replies));
+                    return Ok(BatchOutcome::BeforeWaiters(progress.replies, queue));
                 }
             }
         }

@@ -5,6 +5,7 @@
 //! clients. An entry can ask for `digests` of the state. `inspect` tries entries out for the tools.
 
 pub(crate) mod batch;
+mod conditions;
 pub(super) mod deferral;
 pub(super) mod digests;
 pub mod executor;

@@ -34,8 +34,9 @@ pub(crate) enum BatchOutcome {
     /// The replies before a step that its mark keeps out of this entry, of which there may be none.
     /// Its connection has to act first, so the leader does not propose it again.
     LeftOutStep(Vec<Reply>),
-    /// The replies before a step whose condition does not hold. Its node serves its waiters first.
-    BeforeWaiters(Vec<Reply>),
+    /// The replies before a step whose condition does not hold, and the number of the queue that has
+    /// something. The batch's node serves its waiters first.
+    BeforeWaiters(Vec<Reply>, usize),
     /// Nothing was executed, and the leader proposes the batch again; see `deferral`.
     Deferred,
     /// Nothing was executed, because a watched key has changed. With marked steps, see [`aborted`].
@@ -54,12 +55,16 @@ pub(super) fn is_left_out(reply: &Reply) -> bool {
 }
 
 /// Stands for a step whose condition does not hold. No command or script can give this reply.
-fn unmet_condition() -> Reply {
-    Reply::Push(vec![Reply::Null, Reply::Null])
+fn unmet_condition(queue: usize) -> Reply {
+    Reply::Push(vec![Reply::Int(queue as i64)])
 }
 
-fn is_unmet_condition(reply: &Reply) -> bool {
-    matches!(reply, Reply::Push(items) if items[..] == [Reply::Null, Reply::Null])
+/// Undoes [`unmet_condition`].
+fn supplied_queue(reply: &Reply) -> Option<usize> {
+    match reply {
+        Reply::Push(items) if let [Reply::Int(queue)] = items[..] => queue.try_into().ok(),
+        _ => None,
+    }
 }
 
 /// The reply of each command of a marked step whose watched key has changed. No command or script can
@@ -94,8 +99,8 @@ impl BatchOutcome {
                 replies.push(left_out());
                 replies
             }
-            Self::BeforeWaiters(mut replies) => {
-                replies.push(unmet_condition());
+            Self::BeforeWaiters(mut replies, queue) => {
+                replies.push(unmet_condition(queue));
                 replies
             }
             Self::Deferred => Vec::new(),
@@ -113,9 +118,9 @@ impl BatchOutcome {
                 replies.pop();
                 Self::LeftOutStep(replies)
             }
-            [.., last] if is_unmet_condition(last) => {
+            [.., last] if let Some(queue) = supplied_queue(last) => {
                 replies.pop();
-                Self::BeforeWaiters(replies)
+                Self::BeforeWaiters(replies, queue)
             }
             some if batch.is_divisible && some.len() < batch.commands => {
                 Self::ExecutedInPart(replies)
@@ -130,7 +135,7 @@ impl BatchOutcome {
             Self::Executed(replies)
             | Self::ExecutedInPart(replies)
             | Self::LeftOutStep(replies)
-            | Self::BeforeWaiters(replies) => replies,
+            | Self::BeforeWaiters(replies, _) => replies,
             Self::Deferred | Self::Aborted | Self::Misplaced => &[],
         }
     }

@@ -30,7 +30,7 @@ use self::writes::StepProposer;
 use super::batch::{Batch, BatchStep, commands};
 use super::cut_off::CutOffGuard;
 use super::output::ReplyWriter;
-use super::pause::{Paused, unless_paused};
+use super::pause::{PauseEnd, Paused, unless_paused};
 use super::slots::Hold;
 use super::socket::{Activity, Disconnected, Socket};
 use crate::admission::limits::OWN_REQUEST_BYTES;
@@ -70,7 +70,7 @@ impl BatchExecutor {
             .filter(|_| last.runs_alone())
             .map(|request| request.spec);
         let rules = begin(shared, session, output.socket(), batch.steps());
-        self.proposer.begin_batch(rules.as_ref());
+        self.proposer.begin_batch();
         let mut running = RunningBatch {
             shared,
             proposer: &mut self.proposer,
@@ -132,6 +132,12 @@ fn abandon(session: &mut Session, batch: &mut Batch) {
     batch.discard(batch.len());
 }
 
+/// Abandons a batch that begins with a blocking command, whose client may still read.
+fn withdraw(session: &mut Session, batch: &mut Batch) {
+    abandon(session, batch);
+    batch.push(BatchStep::Reply(outcome::withdrawn()));
+}
+
 /// What the segments of one batch share.
 struct RunningBatch<'a> {
     shared: &'a Shared,
@@ -155,7 +161,7 @@ impl RunningBatch<'_> {
         let steps = batch.steps();
         let mut proposal = self
             .proposer
-            .next_proposal(self.rules.as_ref(), session, steps);
+            .next_proposal(self.rules.as_mut(), session, steps);
         socket.forget_silence();
         if let Some(pop) = steps[0].attempt() {
             socket.set_activity(Activity::Watching);
@@ -192,10 +198,10 @@ impl RunningBatch<'_> {
         if shared.clients.pause.any()
             && let Some(paused) = Box::pin(Paused::of_steps(shared, session, steps)).await
         {
-            if Box::pin(paused.wait(shared, session, socket)).await {
-                session.arrival.renew(&shared.blocked);
-            } else {
-                abandon(session, batch);
+            match Box::pin(paused.wait(shared, session, socket)).await {
+                PauseEnd::Resumed => session.arrival.renew(&shared.blocked),
+                PauseEnd::Closed => abandon(session, batch),
+                PauseEnd::Withdrawn => withdraw(session, batch),
             }
             return None;
         }
@@ -243,10 +249,7 @@ impl RunningBatch<'_> {
                 Box::pin(self.hold.back_off()).await;
                 return Ok(());
             }
-            Err(error @ BatchError::Withdrawn) => {
-                output.put(&error.into_reply(), session.protocol());
-                abandon(session, batch);
-            }
+            Err(BatchError::Withdrawn) => withdraw(session, batch),
             Err(error)
                 if error.only_delays_attempt()
                     && let Some(pop) = batch.steps()[0].attempt() =>

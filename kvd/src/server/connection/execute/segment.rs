@@ -1,7 +1,7 @@
 //! Decides how many steps at the front of a batch execute together.
 
 use kvd_core::command::Flags;
-use kvd_core::level::STEPS_LEVEL;
+use kvd_core::level::{STEP_DETAILS_LEVEL, STEPS_LEVEL};
 use kvd_core::pubsub::Message;
 
 use crate::config::Consistency;
@@ -41,6 +41,9 @@ impl Segment {
 pub(super) struct ProposalRules<'a> {
     /// Otherwise a proposal is one transaction, or writes and point reads in one database.
     pub(super) marks_steps: bool,
+    /// Other clients wait for the writes of a closed connection, so those take one commit if they can.
+    pub(super) is_closed: bool,
+    level: u16,
     has_local_reads: bool,
     bytes_max: usize,
     topics: &'a Topics,
@@ -58,8 +61,11 @@ impl<'a> ProposalRules<'a> {
         let has_author = session.tracker.author().is_some();
         let adds_reply =
             |request: &Request| (has_author || request.is_tracked) && request.runs_script();
+        let level = host.feature_level();
         ProposalRules {
-            marks_steps: host.feature_level() >= STEPS_LEVEL && !commands(steps).any(adds_reply),
+            marks_steps: level >= STEPS_LEVEL && !commands(steps).any(adds_reply),
+            is_closed: false,
+            level,
             has_local_reads: session.read_level() == Consistency::Local,
             bytes_max: host.limits().group_bytes_max,
             topics: &host.audience().topics,
@@ -67,8 +73,14 @@ impl<'a> ProposalRules<'a> {
         }
     }
 
+    /// Records that the client has closed. As a sender of a batch, its scripts add no reply.
+    pub(super) fn close(&mut self) {
+        self.is_closed = true;
+        self.marks_steps |= self.level >= STEP_DETAILS_LEVEL;
+    }
+
     /// The longest proposal that begins with the first step, if it has a write.
-    pub(super) fn proposal(&self, steps: &[BatchStep], is_closed: bool) -> Option<Segment> {
+    pub(super) fn proposal(&self, steps: &[BatchStep]) -> Option<Segment> {
         let first = &steps[0];
         let db = first.commands().next()?.db;
         if steps.len() == 1 || !self.may_share(first) {
@@ -77,9 +89,8 @@ impl<'a> ProposalRules<'a> {
         let mut bytes = 0;
         let mut reads = 0;
         let mut len = 0;
-        // Other clients wait for the writes of a closed connection, so those take one commit if they can.
         let mut last_write = 0;
-        if is_closed {
+        if self.is_closed {
             last_write = steps.iter().rposition(BatchStep::writes).unwrap_or(0);
         }
         for step in steps {

@@ -55,7 +55,7 @@ impl StepWindow {
                 self.has_fitted = false;
             }
             // The next proposal ends at the next such step anyway.
-            Extent::BeforeWaiters => {}
+            Extent::BeforeWaiters(_) => {}
             // A single one costs no further proposal.
             Extent::BeforeLeftOutStep if self.by_left_out == usize::MAX => {
                 self.by_left_out = proposed

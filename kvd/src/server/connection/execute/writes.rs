@@ -39,16 +39,14 @@ impl StepProposer {
         }
     }
 
-    /// A batch without writes has no `rules`.
-    pub(super) fn begin_batch(&mut self, rules: Option<&ProposalRules<'_>>) {
+    pub(super) fn begin_batch(&mut self) {
         self.window.begin_batch();
-        self.marks_steps = rules.is_some_and(|rules| rules.marks_steps);
     }
 
-    /// The proposal that the first of `steps` begins, if it does.
+    /// The proposal that the first of `steps` begins, if it does. A batch without writes has no `rules`.
     pub(super) fn next_proposal(
         &mut self,
-        rules: Option<&ProposalRules<'_>>,
+        rules: Option<&mut ProposalRules<'_>>,
         session: &Session,
         steps: &[BatchStep],
     ) -> Option<Segment> {
@@ -59,8 +57,12 @@ impl StepProposer {
             return None;
         }
         let rules = rules?;
-        self.is_closed = session.entry.cancellation.is_closed();
-        rules.proposal(steps, self.is_closed)
+        if session.entry.cancellation.is_closed() {
+            rules.close();
+        }
+        self.marks_steps = rules.marks_steps;
+        self.is_closed = rules.is_closed;
+        rules.proposal(steps)
     }
 
     /// Proposes the first of the `len` steps that begin a `batch`, as many as are likely to fit into an

@@ -4,7 +4,7 @@ use std::cell::Cell;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use kvd_core::command::data::wait_queue::Interest;
+use kvd_core::command::data::wait_queue::{Interest, Queue};
 use kvd_core::keyspace::{Db, Event, Limits, Room};
 use kvd_core::storage::{Flow, Mark, MemoryEngine, Range, Read, Store};
 use rand::rngs::StdRng;
@@ -294,7 +294,7 @@ fn under_condition(
     batch.steps = Some(marks.finish());
     let has_run = match run_group(&batch, &mut txn, 0, &mut false, None).ok()? {
         BatchOutcome::Executed(replies) if !replies.iter().any(Reply::is_error) => true,
-        BatchOutcome::BeforeWaiters(replies) if replies.len() == commands.len() - 1 => false,
+        BatchOutcome::BeforeWaiters(replies, 0) if replies.len() == commands.len() - 1 => false,
         other => panic!("{other:?}"),
     };
     let probe = group(Rule::Each, &[probe.to_owned()]);
