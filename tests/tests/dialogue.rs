@@ -1,7 +1,5 @@
 //! Requests and expected replies as short texts.
 
-use std::io::ErrorKind;
-
 use kvd::resp::Reply;
 use kvd_tests::Client;
 
@@ -11,8 +9,6 @@ pub(crate) trait Dialogue {
     fn say(&mut self, requests: &str);
     /// Asserts the next replies. An error is given by its prefix.
     fn hears(&mut self, replies: &str);
-    /// Asserts that the server closes the connection without a further reply.
-    fn hears_close(&mut self);
 
     #[track_caller]
     fn asks(&mut self, requests: &str, replies: &str) {
@@ -33,13 +29,6 @@ impl Dialogue for Client {
             let reply = self.receive().expect(replies);
             assert_eq!(shown(&reply), expected, "reply {n} of {replies}: {reply:?}");
         }
-    }
-
-    #[track_caller]
-    fn hears_close(&mut self) {
-        let error = self.receive().expect_err("the connection is closed");
-        let closes = [ErrorKind::UnexpectedEof, ErrorKind::ConnectionReset];
-        assert!(closes.contains(&error.kind()), "{error}");
     }
 }
 

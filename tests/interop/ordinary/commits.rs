@@ -1,5 +1,6 @@
 //! Bounds the commits that a program's senders wait for. Nothing here is timed.
 
+use super::differences::closed_connections_may_not_share;
 use super::finding::{FaultKind, Finding};
 use super::pipeline::Pipeline;
 use super::program::{Ending, Login, Program};
@@ -45,7 +46,7 @@ pub(super) fn check_bound(
 }
 
 /// A batch takes two commits for each waiter, and one more. Closed connections share their batches,
-/// unless they have a blocking pop.
+/// with the exceptions in `differences`.
 fn bound(program: &Program, pipelines: &[Pipeline]) -> usize {
     let per_batch = 2 * program.workers.count + 1;
     let ends = usize::from(program.login == Login::InPipeline)
@@ -55,7 +56,7 @@ fn bound(program: &Program, pipelines: &[Pipeline]) -> usize {
     let mut total = 0;
     let mut closed = Vec::new();
     for (pipeline, ending) in pipelines.iter().zip(&program.endings) {
-        if *ending == Ending::Waits || program.pops_first {
+        if *ending == Ending::Waits || closed_connections_may_not_share(program) {
             total += (batches_by_size(&[pipeline]) + ends) * per_batch;
         } else {
             closed.push(pipeline);

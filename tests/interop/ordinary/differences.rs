@@ -1,7 +1,7 @@
 //! The accepted differences from Redis and from releases, each with its reason.
 
 use super::program::{Ending, Habit, Program};
-use super::shape::{Operation, Queue};
+use super::shape::{Operation, Queue, Wrapper};
 
 /// Whether the reply to an operation may differ from Redis's.
 pub(super) fn reply_may_differ(program: &Program, operation: Operation) -> bool {
@@ -39,14 +39,22 @@ pub(super) fn jobs_may_differ(program: &Program) -> bool {
     program.workers.habit != Habit::OneJob
         // Consecutive scripts stay together, so one can remove the job of the previous one.
         || program.shape.has_scripts()
-        // A pipeline waits for the workers that it wakes, but another connection does not.
+        // A pipeline waits for the workers that it wakes, but another open connection does not.
         || program.endings.len() > 1
+}
+
+/// Whether each closed connection may take commits of its own.
+pub(super) fn closed_connections_may_not_share(program: &Program) -> bool {
+    // A pop has to be withdrawn alone.
+    program.pops_first
+        // A WATCH must see the earlier writes of its connection, so it waits for their commit.
+        || program.shape.wrapper == Wrapper::WatchedTransaction && program.rounds > 1
 }
 
 /// Whether kvd may take many more commits than a release.
 pub(super) fn commits_may_exceed_release(program: &Program) -> bool {
-    // A pop has to be withdrawn alone, so closed connections that have one share no commit. 0.6.0
-    // neither withdrew pops nor kept these connections' order.
+    // 0.6.0 neither withdrew pops nor kept the order of closed connections.
     let earlier = &program.endings[..program.endings.len() - 1];
-    program.pops_first && earlier.iter().any(|ending| *ending != Ending::Waits)
+    closed_connections_may_not_share(program)
+        && earlier.iter().any(|ending| *ending != Ending::Waits)
 }

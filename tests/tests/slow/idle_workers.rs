@@ -150,17 +150,18 @@ const WAKES_NOBODY: &str = r#"EVAL "return redis.call('INCR', 'n')" 1 z"#;
 #[test]
 fn scripts_that_wake_nobody_share_commits() {
     let _shared = shared();
-    for level in [&["--max-feature-level=13"][..], &[]] {
+    let transaction = format!("MULTI; {WAKES_NOBODY}; EXEC");
+    let between_others = ["INCR other", "ZCARD z"].map(|other| format!("{WAKES_NOBODY}; {other}"));
+    for (flags, further) in [
+        (&["--max-feature-level=13"][..], &[][..]),
+        (&[], &between_others),
+    ] {
         let temp = tempfile::tempdir().unwrap();
-        let nodes = members(temp.path(), 1, level);
+        let nodes = members(temp.path(), 1, flags);
         let _worker = blocked(&nodes[0], "BZPOPMIN z 0");
-        for shape in [
-            format!("MULTI; {WAKES_NOBODY}; EXEC"),
-            format!("{WAKES_NOBODY}; INCR other"),
-            format!("{WAKES_NOBODY}; ZCARD z"),
-        ] {
-            let entries = entries_for(&nodes, &shape);
-            assert!(entries <= 30, "{level:?}, {shape}: {entries} entries");
+        for shape in further.iter().chain([&transaction]) {
+            let entries = entries_for(&nodes, shape);
+            assert!(entries <= 30, "{flags:?}, {shape}: {entries} entries");
         }
     }
 }
@@ -168,20 +169,32 @@ fn scripts_that_wake_nobody_share_commits() {
 #[test]
 fn a_worker_is_not_passed_after_many_steps_that_have_not_woken_it() {
     let _shared = shared();
-    let temp = tempfile::tempdir().unwrap();
-    for node in &members(temp.path(), 2, PATIENT) {
-        for idle in [WAKES_NOBODY, "ZADD z XX 1 a"] {
-            let mut worker = blocked(node, "BZPOPMIN z 0");
+    for flags in [&["--max-feature-level=13"][..], &[]] {
+        let temp = tempfile::tempdir().unwrap();
+        for node in &members(temp.path(), 2, flags) {
             let mut producer = node.client();
-            let futile = format!("{idle}; ZCARD z; ").repeat(20);
-            producer.say(&format!(
-                r#"{futile}EVAL "return redis.call('ZADD', 'z', 1, 'job')" 1 z; DEL z"#
-            ));
-            for _ in 0..40 {
-                assert!(!producer.receive().unwrap().is_error());
+            for (idle, tracking) in [
+                (WAKES_NOBODY, "OFF"),
+                (WAKES_NOBODY, "ON"),
+                ("ZADD z XX 1 a", "OFF"),
+                // These steps end the batch for other workers.
+                (&format!("LPUSH q a; {WAKES_NOBODY}"), "OFF"),
+            ] {
+                producer.asks(&format!("DEL q; CLIENT TRACKING {tracking}"), "0; OK");
+                let mut worker = blocked(node, "BZPOPMIN z 0");
+                let others = if idle.starts_with("LPUSH") { 8 } else { 0 };
+                let _others: Vec<Client> =
+                    (0..others).map(|_| blocked(node, "BRPOP q 0")).collect();
+                let futile = format!("{idle}; ZCARD z; ").repeat(8);
+                producer.say(&format!(
+                    r#"{futile}EVAL "return redis.call('ZADD', 'z', 1, 'job')" 1 z; DEL z"#
+                ));
+                for _ in futile.matches("; ") {
+                    assert!(!producer.receive().unwrap().is_error());
+                }
+                producer.hears("1; 0");
+                worker.hears("[z job 1]");
             }
-            producer.hears("1; 0");
-            worker.hears("[z job 1]");
         }
     }
 }

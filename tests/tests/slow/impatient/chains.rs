@@ -2,12 +2,14 @@
 
 use std::net::Shutdown;
 use std::path::Path;
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::SeqCst;
 use std::time::Duration;
 
 use kvd_core::level::FEATURE_LEVEL;
-use kvd_tests::{Client, Node, pause, shared, until};
+use kvd_tests::{Client, Node, StopAtEnd, join, pause, shared, until};
 
-use super::stall::{PATIENT, Stall, StallCause, members, send, until_read};
+use super::stall::{PATIENT, Stall, StallCause, assert_closed, members, send, until_read};
 use crate::dialogue::Dialogue as _;
 use crate::slow::delays::{delay, release};
 use crate::slow::workers::{LIST_WORKER, Workers, jobs};
@@ -34,7 +36,7 @@ fn entries_of(
     stall.end();
     for (n, client) in (1..).zip(&mut clients) {
         client.hears(&dialogue(n).1);
-        client.hears_close();
+        assert_closed(client);
     }
     nodes[0].info_number("raft_proposed_entries") - before
 }
@@ -161,8 +163,24 @@ fn tracking_clients_share_commits_and_hear_nothing_of_their_own_writes() {
             );
         }
         let entries = entries_of(&nodes, node, clients, |n| {
-            let increment = if n % 2 == 0 { INCR_SCRIPT } else { "INCR n" };
-            (format!("SET k{n}:own v; {increment}"), format!("OK; {n}"))
+            let increment = if n % 2 == 0 { "INCR n" } else { INCR_SCRIPT };
+            (
+                format!("{increment}; MULTI; SET k{n}:own v; EXEC; KEYS n; SET k{n}:own w"),
+                format!("{n}; OK; QUEUED; [OK]; [n]; OK"),
+            )
+        });
+        assert!(entries <= 20, "{entries}");
+
+        // Alone, such a connection has a batch of its own.
+        let mut client = node.client();
+        client.run("HELLO 3");
+        client.asks("CLIENT TRACKING ON BCAST NOLOOP", "OK");
+        let round = format!("{INCR_SCRIPT}; MULTI; INCR n; EXEC");
+        let entries = entries_of(&nodes, node, vec![client], |_| {
+            let replies =
+                |n: usize| format!("{}; OK; QUEUED; [{}]", CLIENTS + 2 * n - 1, CLIENTS + 2 * n);
+            let replies: Vec<String> = (1..=50).map(replies).collect();
+            (vec![&round[..]; 50].join("; "), replies.join("; "))
         });
         assert!(entries <= 20, "{entries}");
     }
@@ -172,33 +190,42 @@ fn tracking_clients_share_commits_and_hear_nothing_of_their_own_writes() {
 fn a_chain_runs_no_write_of_a_user_that_has_lost_the_permission() {
     let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
-    let nodes = members(temp.path(), 2, PATIENT);
-    let node = &nodes[1];
-    let mut admin = nodes[0].client();
-    admin.asks("ACL SETUSER user0 on >p ~* +@all", "OK");
-    admin.asks("ACL SETUSER user1 on >p ~* +@all", "OK");
-    let mut clients = connect(node);
-    for (n, client) in clients.iter_mut().enumerate() {
-        client.asks(&format!("AUTH user{} p", n % 2), "OK");
-    }
-    let stall = Stall::begin(StallCause::Script, &nodes);
-    for client in &mut clients {
-        until_read(node, || send(client, &["INCR n"]));
-        client.split_writer().shutdown(Shutdown::Write).unwrap();
-    }
-    // The pause holds the writes until the change is acknowledged.
-    let mut first = clients.remove(0);
-    let mut operator = node.client();
-    operator.asks("CLIENT PAUSE 3600000 WRITE", "OK");
-    stall.end();
-    admin.asks("ACL SETUSER user1 -incr", "OK");
-    operator.asks("CLIENT UNPAUSE", "OK");
-    first.hears("1");
-    for (n, client) in (1..).zip(&mut clients) {
-        if n % 2 == 1 {
-            client.hears("-NOPERM");
-        } else {
-            client.hears(&(n / 2 + 1).to_string());
+    let member = |name| {
+        Node::new(temp.path(), name, "redb")
+            .holdable()
+            .with(PATIENT)
+    };
+    let mut nodes = ["node0", "node1"].map(member);
+    join(&mut nodes);
+    for node in &nodes {
+        let mut admin = node.client();
+        admin.asks("SET n 0", "OK");
+        admin.asks("ACL SETUSER user0 on >p ~* +@all", "OK");
+        admin.asks("ACL SETUSER user1 on >p ~* +@all", "OK");
+        // The others wait behind this client, while the node goes on committing.
+        let hold = node.hold("type");
+        let mut first = node.client();
+        send(
+            &mut first,
+            &["EVAL_RO return(redis.call('TYPE','n')) 0", "INCRBY n 0"],
+        );
+        hold.await_arrival();
+        first.split_writer().shutdown(Shutdown::Write).unwrap();
+        let mut clients = connect(node);
+        for (n, client) in clients.iter_mut().enumerate() {
+            client.asks(&format!("AUTH user{} p", n % 2), "OK");
+            until_read(node, || send(client, &["INCR n"]));
+            client.split_writer().shutdown(Shutdown::Write).unwrap();
+        }
+        admin.asks("ACL SETUSER user1 -incr", "OK");
+        drop(hold);
+        first.hears("string; 0");
+        for (n, client) in clients.iter_mut().enumerate() {
+            if n % 2 == 1 {
+                client.hears("-NOPERM");
+            } else {
+                client.hears(&(n / 2 + 1).to_string());
+            }
         }
     }
 }
@@ -271,4 +298,33 @@ fn waiting_for_commits_is_no_overload() {
     });
     let total = 2 * CLIENTS;
     node.client().asks("INCRBY n 0", &total.to_string());
+}
+
+#[test]
+fn the_commits_of_other_clients_hide_no_overload() {
+    let _shared = shared();
+    let temp = tempfile::tempdir().unwrap();
+    let flags = [PATIENT, &["--enable-debug-command=yes"]].concat();
+    let nodes = members(temp.path(), 1, &flags);
+    let node = &nodes[0];
+    delay(node, "sync", Duration::from_millis(5), "groups/0/log");
+    let is_over = AtomicBool::new(false);
+    std::thread::scope(|scope| {
+        let _stop = StopAtEnd(&is_over);
+        scope.spawn(|| {
+            let mut client = node.client();
+            while !is_over.load(SeqCst) {
+                client.asks("SET other 1", "OK");
+            }
+        });
+        until("the node drops writes", || {
+            pause("60 clients a second", Duration::from_secs(1) / 60);
+            send(
+                &mut node.client(),
+                &["INCR n", "DEBUG SLEEP 0.08", "INCR n"],
+            );
+            node.log()
+                .contains("dropped the writes of closed connections")
+        });
+    });
 }

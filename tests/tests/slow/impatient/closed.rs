@@ -7,7 +7,9 @@ use kvd::resp::Reply;
 use kvd_tests::proxy::Trouble;
 use kvd_tests::{Client, Node, QUICK_TIMEOUTS, pause, shared};
 
-use super::stall::{PATIENT, Stall, StallCause, answered, members, send, until_read, waiting};
+use super::stall::{
+    PATIENT, Stall, StallCause, answered, assert_closed, members, send, until_read, waiting,
+};
 use crate::cluster::hazards::proxied::Wired;
 use crate::dialogue::{Dialogue as _, shown};
 use crate::slow::delays::delay;
@@ -242,7 +244,7 @@ fn a_half_closed_client_learns_that_its_pop_was_withdrawn() {
         send(&mut client, commands);
         client.split_writer().shutdown(Shutdown::Write).unwrap();
         client.hears("PONG; -TRYAGAIN");
-        client.hears_close();
+        assert_closed(&mut client);
     };
     let pops = [&["PING", "BLPOP q 0", "INCR n"][..], &["PING", "BLPOP q 0"]];
 

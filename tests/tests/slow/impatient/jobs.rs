@@ -30,7 +30,7 @@ fn queued_jobs(node: &Node) -> Vec<String> {
     }
 }
 
-fn has_queued_writes(node: &Node) -> bool {
+pub(super) fn has_queued_writes(node: &Node) -> bool {
     let queue = node.info("queuestat_writes").unwrap();
     !queue.starts_with("waiting=0,")
 }

@@ -1,11 +1,13 @@
 //! A client that closes during CLIENT PAUSE gives up what it has sent during the pause.
 
 use std::net::Shutdown;
+use std::time::Duration;
 
-use kvd_tests::{Client, Node, shared, until};
+use kvd_tests::{Client, Node, pause, shared, until};
 
-use super::stall::{PATIENT, Stall, StallCause, members, send, until_read, waiting};
-use crate::dialogue::Dialogue as _;
+use super::jobs::has_queued_writes;
+use super::stall::{PATIENT, Stall, StallCause, assert_closed, members, send, until_read, waiting};
+use crate::dialogue::{Dialogue as _, shown};
 
 fn paused(node: &Node) -> Client {
     let mut admin = node.client();
@@ -84,6 +86,28 @@ fn a_pause_drops_no_write_that_arrived_before_it() {
 }
 
 #[test]
+fn a_pause_drops_no_earlier_write_that_the_node_had_not_read() {
+    /// A waiting connection reads 64 KiB ahead, and the kernel keeps the rest.
+    const WRITES: usize = 5000;
+    let _shared = shared();
+    let temp = tempfile::tempdir().unwrap();
+    let nodes = members(temp.path(), 1, PATIENT);
+    let node = &nodes[0];
+    let stall = Stall::begin(StallCause::Script, &nodes);
+    let mut client = waiting(node, &["INCR n"]);
+    until_read(node, || {
+        send(&mut client, &["INCR n"; WRITES]).min(64 << 10)
+    });
+    pause("the kernel's timers are coarse", Duration::from_millis(50));
+    let mut admin = paused(node);
+    drop(client);
+    stall.end();
+    admin.asks("CLIENT UNPAUSE", "OK");
+    until_clients(node, 2);
+    admin.asks("INCRBY n 0", &(WRITES + 1).to_string());
+}
+
+#[test]
 fn a_half_closed_client_can_read_during_a_pause_of_writes() {
     let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
@@ -94,5 +118,28 @@ fn a_half_closed_client_can_read_during_a_pause_of_writes() {
     client.say("GET k; SET k other; GET k");
     client.split_writer().shutdown(Shutdown::Write).unwrap();
     client.hears("v");
-    client.hears_close();
+    assert_closed(&mut client);
+}
+
+#[test]
+fn a_half_closed_client_learns_that_a_pause_has_withdrawn_its_earlier_pop() {
+    let _shared = shared();
+    let temp = tempfile::tempdir().unwrap();
+    let nodes = members(temp.path(), 1, PATIENT);
+    let node = &nodes[0];
+    node.client().asks("RPUSH q job", "1");
+    let stall = Stall::begin(StallCause::Script, &nodes);
+    let mut worker = waiting(node, &["BLPOP q 0", "INCR n"]);
+    until("the pop is queued", || has_queued_writes(node));
+    let mut admin = paused(node);
+    until("the pause holds the pop", || {
+        shown(&admin.run("CLIENT LIST"))
+            .lines()
+            .any(|client| client.contains("flags=b") && client.contains("cmd=incr"))
+    });
+    worker.split_writer().shutdown(Shutdown::Write).unwrap();
+    worker.hears("-TRYAGAIN");
+    assert_closed(&mut worker);
+    stall.end();
+    admin.asks("CLIENT UNPAUSE; INCR n; LPOP q", "OK; 1; job");
 }

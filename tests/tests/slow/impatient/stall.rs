@@ -1,5 +1,6 @@
 //! Holds the writes of a cluster until the test lets them go.
 
+use std::io::ErrorKind;
 use std::path::Path;
 
 use kvd::resp::Reply;
@@ -110,6 +111,14 @@ pub(crate) fn waiting(node: &Node, commands: &[&str]) -> Client {
     let mut client = node.client();
     until_read(node, || send(&mut client, commands));
     client
+}
+
+/// Asserts that the node closes the connection without a further reply.
+#[track_caller]
+pub(crate) fn assert_closed(client: &mut Client) {
+    let error = client.receive().expect_err("the connection is closed");
+    let closes = [ErrorKind::UnexpectedEof, ErrorKind::ConnectionReset];
+    assert!(closes.contains(&error.kind()), "{error}");
 }
 
 /// Repeats a command on new connections until its reply is no error.
