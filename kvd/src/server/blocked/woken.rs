@@ -27,6 +27,7 @@ use kvd_core::command::data::wait_queue::{
 };
 use kvd_core::command::{self, Flags, Role, Spec};
 use kvd_core::keyspace::Db;
+use smallvec::SmallVec;
 
 use super::BlockedClients;
 use super::yields::Yields;
@@ -45,7 +46,7 @@ type Key = (Db, Bytes);
 /// A command of a batch, without a ONCE around it.
 pub(super) struct Command<'g> {
     spec: &'static Spec,
-    args: Vec<&'g [u8]>,
+    args: SmallVec<[&'g [u8]; 6]>,
     db: Db,
 }
 
@@ -54,12 +55,13 @@ impl<'g> Command<'g> {
     pub(super) fn all(group: &'g Group) -> impl Iterator<Item = Command<'g>> {
         let mut commands = group.commands();
         let mut db = group.db;
+        let mut request = Vec::new();
         std::iter::from_fn(move || {
-            let mut args = Vec::new();
-            commands.next_into(&mut args).ok()?.then_some(())?;
-            let (spec, inner) = command::unwrapped(command::lookup(&args).ok()?, &args);
-            let wrapping = args.len() - inner.len();
-            args.drain(..wrapping);
+            if !commands.next_into(&mut request).ok()? {
+                return None;
+            }
+            let (spec, inner) = command::unwrapped(command::lookup(&request).ok()?, &request);
+            let args = SmallVec::from_slice(&request[request.len() - inner.len()..]);
             db = command::selected(spec, &args).unwrap_or(db);
             Some(Command { spec, args, db })
         })
