@@ -5,6 +5,7 @@ use std::sync::Arc;
 use kvd_core::command::data::blocking::came_too_late;
 use tokio::time::timeout;
 
+use super::dispatcher::RoundEnd;
 use super::waiter::AttemptBasis;
 use super::{BlockedClients, RETRY_AFTER, Served, Waiter};
 use crate::server::proposed::{BatchError, Proposed};
@@ -42,8 +43,8 @@ impl WaiterAttempt {
         })
     }
 
-    /// Waits for the outcome. Returns whether it may have left something for other waiters.
-    pub(super) async fn finish(mut self, proposal: impl Future<Output = Proposed>) -> bool {
+    /// Waits for the outcome.
+    pub(super) async fn finish(mut self, proposal: impl Future<Output = Proposed>) -> RoundEnd {
         let proposed = proposal.await;
         self.blocked.note_applied(proposed.index());
         self.was_refused = match &proposed {
@@ -55,13 +56,13 @@ impl WaiterAttempt {
         };
         if self.was_refused {
             let _ = timeout(RETRY_AFTER, self.waiter.withdrawal.cancelled()).await;
-            return true;
+            return RoundEnd::Delayed;
         }
         let Served::Reply(reply, index) = Served::from(proposed) else {
-            return true;
+            return RoundEnd::LeftSome;
         };
         if came_too_late(&reply) {
-            return true;
+            return RoundEnd::LeftSome;
         }
         // ONCE takes nothing for a stored reply.
         let command = &self.waiter.command;
@@ -70,7 +71,7 @@ impl WaiterAttempt {
             .is_some_and(|key| self.blocked.awaited().signal([(self.waiter.db, key)]));
         let has_left_some = reply.is_error() || command.is_once() || feeds_waiter;
         self.served = Some(Served::Reply(reply, index));
-        has_left_some
+        RoundEnd::left_if(has_left_some)
     }
 }
 

@@ -40,8 +40,28 @@ use crate::server::proposed::BatchError;
 /// How often the node checks that it still has a leader, without which no signal would come.
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The end of a round, with whether it may have left something for other waiters.
-pub(super) type RunningRound = Shared<BoxFuture<'static, bool>>;
+pub(super) type RunningRound = Shared<BoxFuture<'static, RoundEnd>>;
+
+/// What a round, or one of its attempts, leaves for the next. The greatest stands for several.
+#[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum RoundEnd {
+    #[default]
+    Settled,
+    /// There may be something for other waiters.
+    LeftSome,
+    /// A waiter has a job, but its pop could not enter the log.
+    Delayed,
+}
+
+impl RoundEnd {
+    pub(super) fn left_if(has_left_some: bool) -> Self {
+        if has_left_some {
+            RoundEnd::LeftSome
+        } else {
+            RoundEnd::Settled
+        }
+    }
+}
 
 /// The request of an attempt, or an outcome that needs none.
 type Decision = (Arc<Waiter>, Result<Vec<Bytes>, Served>);
@@ -183,9 +203,9 @@ impl Rounds {
                 rounds.serve_confirmed(confirmed, round),
             )
             .await;
-            first || second
+            first.max(second)
         });
-        Some(task.map(|ended| ended.unwrap_or(false)).boxed().shared())
+        Some(task.map(Result::unwrap_or_default).boxed().shared())
     }
 
     /// Begins the attempts of a local view. `None` if one of the decisions needs a barrier. All then
@@ -211,14 +231,14 @@ impl Rounds {
         Some(batches.into_iter().filter_map(begin).collect())
     }
 
-    /// Serves queues by a linearizable view. Returns whether it may have left something.
-    async fn serve_confirmed(&self, queues: BTreeSet<Queue>, round: u64) -> bool {
+    /// Serves queues by a linearizable view.
+    async fn serve_confirmed(&self, queues: BTreeSet<Queue>, round: u64) -> RoundEnd {
         if queues.is_empty() {
-            return false;
+            return RoundEnd::Settled;
         }
         let lapses = self.blocked.access.lapses();
         let Some(reading) = read_or_release(&self.blocked).await else {
-            return false;
+            return RoundEnd::Settled;
         };
         self.known_lapses.fetch_max(lapses, SeqCst);
         let planning = self.planning.lock().await;
@@ -229,10 +249,12 @@ impl Rounds {
         if decisions.iter().any(|(_, decision)| decision.is_ok())
             && !self.blocked.host.confirm_majority().await
         {
-            return self
-                .blocked
-                .awaited()
-                .signal_queues(queues.into_iter(), u64::MAX);
+            let awaited = self.blocked.awaited();
+            return if awaited.signal_queues(queues.into_iter(), u64::MAX) {
+                RoundEnd::Delayed
+            } else {
+                RoundEnd::Settled
+            };
         }
         for (waiter, decision) in decisions {
             match ((waiter.recheck)(), decision) {
@@ -253,16 +275,17 @@ impl Rounds {
             }
         }
         drop(planning);
-        self.propose(attempts).await || has_unused_share
+        let ended = self.propose(attempts).await;
+        ended.max(RoundEnd::left_if(has_unused_share))
     }
 
-    /// Returns whether the attempts may have left something.
-    async fn propose(&self, attempts: Vec<(WaiterAttempt, Group)>) -> bool {
+    async fn propose(&self, attempts: Vec<(WaiterAttempt, Group)>) -> RoundEnd {
         let host = &self.blocked.host;
         let finished = attempts
             .into_iter()
             .map(|(attempt, batch)| attempt.finish(host.propose(batch)));
-        join_all(finished).await.contains(&true)
+        let ends = join_all(finished).await;
+        ends.into_iter().max().unwrap_or_default()
     }
 
     async fn plan(&self, reading: Reading, queues: &BTreeSet<Queue>, round: u64) -> Vec<Decision> {

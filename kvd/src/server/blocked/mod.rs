@@ -34,7 +34,7 @@ use kvd_core::level::STEPS_LEVEL;
 use kvd_core::lock::Locked as _;
 use tokio::sync::oneshot;
 
-use self::dispatcher::RunningRound;
+use self::dispatcher::{RoundEnd, RunningRound};
 pub(super) use self::pusher::Pusher;
 pub(super) use self::waiter::{Recheck, Served, Waiter};
 pub(super) use self::yields::Yields;
@@ -118,9 +118,11 @@ impl BlockedClients {
         }
     }
 
-    /// Waits until the waiters of the keys signalled so far have been served.
-    async fn yield_to_waiters(&self) {
-        for _ in 0..CHAIN_ROUNDS_MAX {
+    /// Waits until the waiters of the keys signalled so far have been served. If it `outwaits_delays`,
+    /// only the caller's timeout ends the wait for pops that cannot enter the log.
+    async fn yield_to_waiters(&self, outwaits_delays: bool) {
+        let mut rounds_left = CHAIN_ROUNDS_MAX;
+        while rounds_left > 0 {
             let (sender, rounds) = oneshot::channel();
             {
                 let mut state = self.state.locked();
@@ -130,11 +132,11 @@ impl BlockedClients {
                 state.yielding.push(sender);
             }
             self.awaited().wake.notify_one();
-            if !join_all(rounds.await.unwrap_or_default())
-                .await
-                .contains(&true)
-            {
-                return;
+            let ends = join_all(rounds.await.unwrap_or_default()).await;
+            match ends.into_iter().max().unwrap_or_default() {
+                RoundEnd::Settled => return,
+                RoundEnd::Delayed if outwaits_delays => {}
+                RoundEnd::Delayed | RoundEnd::LeftSome => rounds_left -= 1,
             }
         }
     }
@@ -206,7 +208,8 @@ impl Ticket {
         let awaited = self.blocked.awaited();
         if awaited.signal_queues(waiter.queues(), self.number) {
             // Only fairness depends on this wait.
-            let _ = tokio::time::timeout(YIELD_TIME_MAX, self.blocked.yield_to_waiters()).await;
+            let _ =
+                tokio::time::timeout(YIELD_TIME_MAX, self.blocked.yield_to_waiters(false)).await;
         }
     }
 

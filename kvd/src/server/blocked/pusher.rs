@@ -72,7 +72,7 @@ impl BlockedClients {
                 let settings = self.settings.get();
                 patience += settings.hold + settings.write_timeout;
             }
-            let _ = timeout(patience, Box::pin(self.yield_to_waiters())).await;
+            let _ = timeout(patience, Box::pin(self.yield_to_waiters(has_ended))).await;
         }
         proposed
     }
