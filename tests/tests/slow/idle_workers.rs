@@ -183,8 +183,7 @@ fn a_worker_is_not_passed_after_many_steps_that_have_not_woken_it() {
                 producer.asks(&format!("DEL q; CLIENT TRACKING {tracking}"), "0; OK");
                 let mut worker = blocked(node, "BZPOPMIN z 0");
                 let others = if idle.starts_with("LPUSH") { 8 } else { 0 };
-                let _others: Vec<Client> =
-                    (0..others).map(|_| blocked(node, "BRPOP q 0")).collect();
+                let others: Vec<Client> = (0..others).map(|_| blocked(node, "BRPOP q 0")).collect();
                 let futile = format!("{idle}; ZCARD z; ").repeat(8);
                 producer.say(&format!(
                     r#"{futile}EVAL "return redis.call('ZADD', 'z', 1, 'job')" 1 z; DEL z"#
@@ -194,6 +193,9 @@ fn a_worker_is_not_passed_after_many_steps_that_have_not_woken_it() {
                 }
                 producer.hears("1; 0");
                 worker.hears("[z job 1]");
+                for mut other in others {
+                    other.hears("[q a]");
+                }
             }
         }
     }

@@ -70,7 +70,7 @@ fn share_commits(level: u16, dialogue: impl Fn(usize) -> (String, String)) {
 #[test]
 fn a_wait_that_the_commit_satisfies_ends_no_batch_of_a_closed_connection() {
     for (level, wait, reply) in [
-        (11, "WAIT 0 0", "1"),
+        (11, "WAIT 1 0", "1"),
         (FEATURE_LEVEL, "WAIT 1 0", "1"),
         (FEATURE_LEVEL, "WAITAOF 1 1 0", "[1 1]"),
     ] {
@@ -81,6 +81,20 @@ fn a_wait_that_the_commit_satisfies_ends_no_batch_of_a_closed_connection() {
             )
         });
     }
+}
+
+#[test]
+fn a_wait_for_no_replica_ends_no_batch_of_a_closed_connection() {
+    let _shared = shared();
+    let temp = tempfile::tempdir().unwrap();
+    let nodes = members(temp.path(), 1, PATIENT);
+    let entries = entries_of(&nodes, &nodes[0], connect(&nodes[0]), |n| {
+        (
+            "INCR n; WAIT 0 0; EXPIRE n 900".to_owned(),
+            format!("{n}; 0; 1"),
+        )
+    });
+    assert!(entries <= 20, "{entries}");
 }
 
 #[test]
@@ -173,6 +187,8 @@ fn tracking_clients_share_commits_and_hear_nothing_of_their_own_writes() {
 
         // Alone, such a connection has a batch of its own.
         let mut client = node.client();
+        // After this read, the node has applied the writes so far, which the client would hear of.
+        client.asks("GET n", &CLIENTS.to_string());
         client.run("HELLO 3");
         client.asks("CLIENT TRACKING ON BCAST NOLOOP", "OK");
         let round = format!("{INCR_SCRIPT}; MULTI; INCR n; EXEC");
