@@ -35,7 +35,8 @@ pub(super) enum PauseEnd {
     Resumed,
     /// The connection is to close without a further reply.
     Closed,
-    /// The same, but a blocking command from before the pause gets [`outcome::withdrawn`] first.
+    /// The connection is to close after [`outcome::withdrawn`], for a blocking command from before the
+    /// pause.
     Withdrawn,
 }
 
