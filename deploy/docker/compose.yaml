@@ -47,8 +47,9 @@ volumes:
   data-1:
   data-2:
 
+# podman-compose takes a path without ./ for the name of a volume.
 secrets:
   cluster-secret:
-    file: secrets/cluster-secret
+    file: ./secrets/cluster-secret
   password:
-    file: secrets/password
+    file: ./secrets/password
