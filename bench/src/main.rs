@@ -44,7 +44,7 @@ use self::systems::Kind;
 struct Args {
     /// Rows and sets of rows: table, capacity, keys, larger, replicated, zones, reads, commits,
     /// operations, shards, costs, cliffs, values, more, sustained, tails, commands, scripts, sizes,
-    /// queues, engines, plugin, cold, documents, all
+    /// queues, engines, plugin, cold, documents, release, all
     #[arg(long, value_delimiter = ',', default_value = "table")]
     rows: Vec<String>,
     /// In costs, cliffs and values, measure only the commands that begin with one of these
@@ -62,7 +62,7 @@ struct Args {
     /// A folder with another kvd and its plugins, which takes the peer's place
     #[arg(long, value_name = "DIR", conflicts_with_all = ["merge", "ratios", "plot"])]
     baseline: Option<PathBuf>,
-    /// Rounds per row
+    /// Rounds per row; in the release rows, a round is two passes of each build
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..=100))]
     rounds: u32,
     /// Further rounds of pipelined writes, at most, until kvd has completed a checkpoint
@@ -81,7 +81,7 @@ struct Args {
     /// Number of keys in the tail and keys rows; also scales the budget, larger, sizes and queues
     #[arg(long, default_value_t = MANY_KEYS, value_parser = clap::value_parser!(u64).range(1..=1 << 32))]
     keys: u64,
-    /// Requests per round in the commands and scripts rows; also scales the TLS rows
+    /// Requests per round in the commands and scripts rows; also scales the TLS and release rows
     #[arg(long, default_value_t = 50_000, value_parser = clap::value_parser!(u64).range(1_000..=1_000_000))]
     requests: u64,
     /// Smoke test: one short round with few keys
@@ -182,6 +182,11 @@ fn benchmark(args: &Args) -> Result<bool> {
         _ => true,
     });
     ensure!(!rows.is_empty(), "--forms matches no form of these rows");
+    if args.baseline.is_none() && rows.iter().any(|row| row.method.alternates()) {
+        rows.retain(|row| !row.method.alternates());
+        ensure!(!rows.is_empty(), "the release rows need --baseline");
+        eprintln!("the release rows are skipped: they need --baseline");
+    }
     let earlier = match &args.merge {
         Some(file) => read_json(file).with_context(|| file.display().to_string())?,
         None => Report::default(),
@@ -236,7 +241,7 @@ fn benchmark(args: &Args) -> Result<bool> {
     let mut report = prepare(args, &rows, &mut setup)?;
     let complete = measure(args, &rows, &setup, &mut report);
     report.merge(earlier);
-    print!("{}", table::text(&report));
+    print!("{}", table::text(&report, &rows));
     save(args, &report)?;
     if let Some(file) = &args.plot {
         report.curves = methods::rates::curves(&setup)?;
@@ -260,7 +265,8 @@ fn prepare(args: &Args, rows: &[Row], setup: &mut Setup) -> Result<Report> {
             .iter()
             .any(|row| matches!(row.method, Method::Distant(distant) if distant.is_plain()));
     let node = rows.iter().any(|row| row.method.runs_node());
-    programs::install(etcd, node)?;
+    let redis = !rows.iter().all(|row| row.method.alternates());
+    programs::install(redis, etcd, node)?;
     if node {
         load::jobs::install(&setup.dir)?;
     }

@@ -47,12 +47,12 @@ fn cargo(args: &[&str]) -> Command {
     command
 }
 
-/// Installs the missing programs from Debian's packages.
-pub(crate) fn install(etcd: bool, node: bool) -> Result<()> {
+/// Installs the missing programs from Debian's packages. `redis` stands for its server and OpenSSL.
+pub(crate) fn install(redis: bool, etcd: bool, node: bool) -> Result<()> {
     let programs = [
-        (true, REDIS, "redis-server"),
+        (redis, REDIS, "redis-server"),
         (true, "redis-benchmark", "redis-tools"),
-        (true, "openssl", "openssl"),
+        (redis, "openssl", "openssl"),
         (etcd, "etcd", "etcd-server"),
         (node, "node", "nodejs"),
         (node, "npm", "npm"),

@@ -28,7 +28,13 @@ pub(crate) fn rows(rows: &[Row], setup: &Setup, mut each: impl FnMut(&Row, Resul
     for (n, row) in rows.iter().enumerate() {
         let seconds = began.elapsed().as_secs();
         eprintln!("[{}/{}, {seconds} s] {}", n + 1, rows.len(), row.id);
-        let outcome = undisturbed(&mut repeats, || measure(row, &mut pool, setup));
+        // Steal time hits alternating builds alike, and repeats would make their run too long.
+        let repeats = if row.method.alternates() {
+            &mut 0
+        } else {
+            &mut repeats
+        };
+        let outcome = undisturbed(repeats, || measure(row, &mut pool, setup));
         if outcome.is_err() {
             // The servers may be in any state.
             pool.clear();

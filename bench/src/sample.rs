@@ -171,6 +171,13 @@ pub(crate) fn median(figures: &[f64]) -> f64 {
     }
 }
 
+/// The geometric mean of positive figures. Panics if there are none.
+pub(crate) fn geometric_mean(figures: impl ExactSizeIterator<Item = f64>) -> f64 {
+    let count = figures.len();
+    assert!(count > 0, "the mean of nothing");
+    (figures.map(f64::ln).sum::<f64>() / count as f64).exp()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -118,7 +118,12 @@ pub(crate) fn take(
 }
 
 /// Loads the workload's data, and returns how many requests it lasts for.
-fn prepare(system: &mut System, work: &Work, extent: &Extent, setup: &Setup) -> Result<u64> {
+pub(crate) fn prepare(
+    system: &mut System,
+    work: &Work,
+    extent: &Extent,
+    setup: &Setup,
+) -> Result<u64> {
     let keys = work.keys(setup.sizes.keys);
     if work.effect != Effect::Pop {
         system.fill(work, keys)?;

@@ -1,5 +1,6 @@
 //! The ways to measure a row.
 
+mod alternating;
 pub(crate) mod budget;
 pub(crate) mod cloud;
 pub(crate) mod cold;

@@ -2,6 +2,7 @@
 
 use anyhow::Result;
 
+use super::alternating;
 use crate::report::{Curve, Outcome};
 use crate::rows::{Comparison, Round, Row};
 use crate::setup::Setup;
@@ -16,7 +17,7 @@ const UNPIPELINED_FACTOR: f64 = 0.6;
 /// [`Round::UntilCheckpoint`] may add this many times the usual extra rounds: by default 75 s.
 const LIGHT_LOAD_FACTOR: u32 = 5;
 
-/// kvd takes its turn, then the baseline.
+/// kvd takes its turn, then the baseline, unless the row alternates between them.
 pub(crate) fn measure(
     row: &Row,
     comparison: &Comparison,
@@ -37,6 +38,9 @@ pub(crate) fn measure(
         Round::Requests(factor) => {
             let count = (sizes.requests as f64 * factor) as u64;
             Extent::Counts(vec![count; sizes.rounds as usize + 1])
+        }
+        Round::Alternating(factor) => {
+            return alternating::measure(row, comparison, factor, pool, setup);
         }
     };
     // The baseline starts first, so that the two turns are close in time.

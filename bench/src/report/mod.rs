@@ -5,6 +5,7 @@ pub(crate) mod curves;
 mod distant;
 pub(crate) mod engines;
 pub(crate) mod ratios;
+pub(crate) mod release;
 pub(crate) mod table;
 
 use std::collections::BTreeMap;
@@ -49,6 +50,9 @@ pub(crate) struct Outcome {
     /// The result, if it is not the median of the rounds.
     #[serde(default)]
     pub overall: Option<f64>,
+    /// The ratio of CPU time in each pair of turns, in the rows that alternate between two builds.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub cpu_ratios: Vec<f64>,
     /// Each side's name and measurements.
     pub sides: Vec<(String, Sample)>,
     /// Each system's figure, in the rows with distant members.
@@ -82,6 +86,7 @@ impl Outcome {
             goal: row.goal,
             figures,
             overall: None,
+            cpu_ratios: Vec::new(),
             sides,
             columns: BTreeMap::new(),
             costs: Vec::new(),

@@ -1,8 +1,9 @@
 //! The report as text: tables in Markdown.
 
-use super::{Outcome, Report, costs, distant, engines};
+use super::{Outcome, Report, costs, distant, engines, release};
 use crate::methods::distant::Distant;
-use crate::rows::{self, Goal, Method};
+use crate::rows::{self, Goal, Method, Row};
+use crate::sample::geometric_mean;
 
 const RESULTS_HEADER: &str = "\
 | row | work | against | kvd, /s | CPU, µs | baseline, /s | CPU, µs | result | range | target | |
@@ -27,16 +28,35 @@ const LOWEST_GOAL: Goal = Goal {
     target: 0.6,
 };
 
-/// The whole report.
-pub(crate) fn text(report: &Report) -> String {
-    let each =
-        |lines: fn(&Outcome) -> String| report.outcomes.iter().map(lines).collect::<String>();
+/// The whole report of a run of the `wanted` rows. A comparison with the last release comes last.
+pub(crate) fn text(report: &Report, wanted: &[Row]) -> String {
+    let alternating: Vec<&str> = wanted
+        .iter()
+        .filter(|row| row.method.alternates())
+        .map(|row| row.id)
+        .collect();
     let mut parts = vec![
         format!("{}, {} UTC\n", report.machine, report.date),
         format!("{}.\n", report.versions.join("; ")),
         format!("`{}`\n", report.command),
-        format!("{RESULTS_HEADER}\n{}", each(result)),
     ];
+    if alternating.len() == wanted.len() {
+        parts.push(report.outcomes.iter().map(notes).collect());
+    } else {
+        parts.extend(tables(report));
+    }
+    if !alternating.is_empty() {
+        parts.push(release::text(&alternating, &report.outcomes));
+    }
+    parts.retain(|part| !part.is_empty());
+    parts.join("\n")
+}
+
+/// The tables of all rows, their notes and the summary. Some of these may be empty.
+fn tables(report: &Report) -> Vec<String> {
+    let each =
+        |lines: fn(&Outcome) -> String| report.outcomes.iter().map(lines).collect::<String>();
+    let mut parts = vec![format!("{RESULTS_HEADER}\n{}", each(result))];
     let details = each(details);
     if !details.is_empty() {
         parts.push(format!("{DETAILS_HEADER}\n{details}"));
@@ -45,8 +65,7 @@ pub(crate) fn text(report: &Report) -> String {
     parts.push(costs::table(report));
     parts.push(engines::table(&report.outcomes));
     parts.extend([each(notes), against_peer(report), summary(report)]);
-    parts.retain(|part| !part.is_empty());
-    parts.join("\n")
+    parts
 }
 
 /// All lines about one row. Only an engine's table has a header.
@@ -157,12 +176,12 @@ fn against_peer(report: &Report) -> String {
         let verdict = verdict(goal.is_met_by(figure));
         format!("**{}** (target {}, {verdict})", short(figure), goal.target)
     };
-    let logarithms: f64 = outcomes.iter().map(|outcome| outcome.figure().ln()).sum();
+    let mean = geometric_mean(outcomes.iter().map(|outcome| outcome.figure()));
     let mut text = format!(
         "Geometric mean of {} of the main table's {} rows against the peer: {}.\n",
         outcomes.len(),
         rows.count(),
-        judged((logarithms / outcomes.len() as f64).exp(), MEAN_GOAL)
+        judged(mean, MEAN_GOAL)
     );
     let with_target = outcomes.iter().filter(|outcome| outcome.goal.is_some());
     if let Some(lowest) = with_target.min_by(|a, b| a.figure().total_cmp(&b.figure())) {
@@ -243,7 +262,7 @@ mod tests {
         report.outcomes[1]
             .sides
             .push(("kvd".to_owned(), Sample::of_rate(7.0)));
-        let text = text(&report);
+        let text = text(&report, rows::TABLE);
         for part in [
             "≤ 10 | **missed**",
             "| `get-10x` | kvd | 7 |",

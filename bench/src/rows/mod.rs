@@ -7,6 +7,7 @@ mod data_types;
 mod distant;
 mod documents;
 mod engines;
+mod release;
 mod shards;
 mod strings;
 mod table;
@@ -64,6 +65,7 @@ pub(crate) const SETS: &[(&str, &[Row])] = &[
     ("scripts", data_types::SCRIPTS),
     ("sizes", data_types::SIZES),
     ("queues", data_types::QUEUES),
+    ("release", release::ROWS),
 ];
 
 /// One line of the report.
@@ -181,6 +183,8 @@ pub(crate) enum Round {
     Long,
     /// This multiple of `--requests`.
     Requests(f64),
+    /// This multiple of `--requests`, in each of the many turns that two builds take.
+    Alternating(f64),
 }
 
 impl Row {
@@ -320,6 +324,11 @@ impl Method {
             | Method::Costs(_, baseline) => Some(baseline.kind),
             _ => None,
         }
+    }
+
+    /// Whether it alternates between two builds, and so needs `--baseline`.
+    pub(crate) fn alternates(&self) -> bool {
+        matches!(self, Method::Rates(rates) if matches!(rates.round, Round::Alternating(_)))
     }
 
     /// Whether it needs Node.js, with ioredis and BullMQ.

@@ -54,12 +54,12 @@ pub(super) const RATE_LIMITER: Work = Work::write(Script(
     "local n = redis.call('INCR', KEYS[1]) redis.call('EXPIRE', KEYS[1], 86400) return n",
 ));
 
-const SET_EX: Work = Work::write(Command(SET_WITH_TTL));
+pub(super) const SET_EX: Work = Work::write(Command(SET_WITH_TTL));
 const SET_OVER_TTL: Work = Work::SET.after(Fill::Keys(SET_WITH_TTL));
 const ZIPF: Work = Work::write(ZipfMix);
 
 /// redis-benchmark 7.0 has no test for XADD.
-const XADD: Work = Work::write(Command("XADD mystream * myfield <value>"));
+pub(super) const XADD: Work = Work::write(Command("XADD mystream * myfield <value>"));
 
 pub(super) const LIST: Fill = Fill::Elements("LPUSH mylist <value>", "LLEN mylist");
 const SORTED_SET: Fill = Fill::Elements(

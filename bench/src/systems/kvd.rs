@@ -25,6 +25,10 @@ const STOP_TIME: Duration = Duration::from_secs(30);
 /// How long the last checkpoint may take: on a large B-tree it rewrites gigabytes.
 const DRAIN_TIME: Duration = Duration::from_secs(600);
 
+/// How often a node is asked whether that checkpoint has ended. Each answer counts towards its CPU
+/// time, which would show in a short turn.
+const DRAIN_POLL_INTERVAL: Duration = Duration::from_millis(100);
+
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// A cluster.
@@ -110,7 +114,7 @@ impl Kvd {
             until_within(
                 DRAIN_TIME,
                 "a node has flushed all writes",
-                POLL_INTERVAL,
+                DRAIN_POLL_INTERVAL,
                 || {
                     let info = node.info()?;
                     let durable = info.durable_index()?.unwrap_or(u64::MAX);

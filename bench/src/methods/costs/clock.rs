@@ -10,7 +10,7 @@ const WAIT_MAX: Duration = Duration::from_secs(2);
 
 /// The process's CPU time, once none of its threads runs. The kernel updates a running thread's
 /// time only at each tick.
-pub(super) fn cpu_time_at_rest(process: u32) -> Result<Duration> {
+pub(crate) fn cpu_time_at_rest(process: u32) -> Result<Duration> {
     let began = Instant::now();
     while is_running(process)? && began.elapsed() < WAIT_MAX {
         thread::sleep(Duration::from_micros(200));

@@ -1,6 +1,6 @@
 //! The CPU time of each form of a command, beside the peer's and at several sizes.
 
-mod clock;
+pub(super) mod clock;
 mod connection;
 mod coverage;
 mod expiry;
