@@ -1,7 +1,7 @@
 # shellcheck shell=bash
-# What the parts of deploy/docker/check share.
+# What the parts of tests/images/run share.
 
-# The check's scratch folder, and the parent of its containers' cgroups. deploy/docker/check sets
+# The check's scratch folder, and the parent of its containers' cgroups. tests/images/run sets
 # and removes both.
 export work cgroup
 
@@ -9,7 +9,7 @@ export work cgroup
 wait_seconds_max=90
 
 fail() {
-    echo "deploy/docker/check: $1" >&2
+    echo "tests/images/run: $1" >&2
     exit 1
 }
 

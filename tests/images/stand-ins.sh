@@ -2,8 +2,8 @@
 # Stand-ins for the official images of Debian, Rust and Redis, made of the packages that the machine's
 # apt can reach. A part of build-and-run, whose `isolated` and `build_offline` it uses.
 
-# shellcheck source=deploy/docker/checks/common.sh
-source deploy/docker/checks/common.sh
+# shellcheck source=tests/images/common.sh
+source tests/images/common.sh
 
 suite=bookworm
 # What the stand-ins and kvd's Dockerfile install.
@@ -14,7 +14,7 @@ packages=(binutils ca-certificates redis-server redis-tools)
 load_stand_ins() {
     local cache key lock
     cache=$(realpath -m "${CARGO_TARGET_DIR:-target}/images")
-    key=$(echo "$@" | cat - "${BASH_SOURCE[0]}" deploy/docker/checks/stand-ins/* | sha256sum | cut -c1-16)
+    key=$(echo "$@" | cat - "${BASH_SOURCE[0]}" tests/images/stand-ins/* | sha256sum | cut -c1-16)
     mkdir -p "$cache"
     exec {lock}>"$cache/lock"
     flock "$lock"
@@ -50,7 +50,7 @@ make_stand_ins() {
         --change 'ENV PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin' \
         "$root.tar" "localhost/$1"
 
-    local from_debian=(--build-arg "DEBIAN=$1" deploy/docker/checks/stand-ins)
+    local from_debian=(--build-arg "DEBIAN=$1" tests/images/stand-ins)
     quietly build_offline --target rust -t "$2" "${from_debian[@]}"
     quietly build_offline --target redis -t "$3" "${from_debian[@]}"
     quietly isolated podman save --multi-image-archive --output "$stand_ins/images.tar" "$@"
