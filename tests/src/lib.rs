@@ -13,7 +13,9 @@ mod holds;
 pub mod http;
 pub mod importer;
 pub mod lease;
+mod once;
 pub mod patience;
+mod ports;
 pub mod proxy;
 pub mod s3;
 mod schedule;
@@ -26,20 +28,20 @@ pub mod writes;
 
 use std::fs::File;
 use std::io::Write as _;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Output, Stdio};
 use std::sync::OnceLock;
-use std::sync::atomic::{AtomicBool, AtomicU16, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use kvd::resp::Reply;
-use rustix::net::{self, AddressFamily, SocketFlags, SocketType};
 
 pub use self::client::{Client, PROTOCOL, request};
 pub use self::holds::Hold;
+pub use self::once::once_per_run;
 use self::patience::Patience;
-pub use self::schedule::{Permit, alone, shared};
+pub use self::ports::free_port;
+pub use self::schedule::{Permit, alone, in_pairs, shared};
 
 /// The timeout of every wait. Only a hang should reach it.
 pub const PATIENCE: Duration = Duration::from_secs(60);
@@ -175,49 +177,6 @@ pub fn repository() -> PathBuf {
         .parent()
         .expect("tests/ lies in the root")
         .to_owned()
-}
-
-/// A free port outside the ephemeral range, so that no outgoing connection can take it while a node
-/// restarts.
-pub fn free_port() -> u16 {
-    const FIRST: u16 = 10_000;
-    static NEXT: AtomicU16 = AtomicU16::new(0);
-    let range = std::fs::read_to_string("/proc/sys/net/ipv4/ip_local_port_range");
-    let end: u16 = range
-        .ok()
-        .and_then(|range| range.split_whitespace().next()?.parse().ok())
-        .filter(|end| *end > FIRST)
-        .unwrap_or(32_768);
-    let room = end - FIRST;
-    // Concurrent test runs start at different offsets.
-    let offset = (std::process::id().wrapping_mul(7919) % u32::from(room)) as u16;
-    for _ in 0..room {
-        let n = NEXT.fetch_add(1, Ordering::Relaxed) % room;
-        let port = FIRST + ((u32::from(offset) + u32::from(n)) % u32::from(room)) as u16;
-        if !is_taken(Ipv4Addr::LOCALHOST.into(), port)
-            && !is_taken(Ipv6Addr::LOCALHOST.into(), port)
-        {
-            return port;
-        }
-    }
-    panic!("no port is free");
-}
-
-/// Binds without listening: a process that another test is spawning briefly holds a copy of the
-/// socket, and a listening copy would keep the port from its node.
-fn is_taken(host: IpAddr, port: u16) -> bool {
-    let family = if host.is_ipv4() {
-        AddressFamily::INET
-    } else {
-        AddressFamily::INET6
-    };
-    let socket = net::socket_with(family, SocketType::STREAM, SocketFlags::CLOEXEC, None);
-    let bound = socket.and_then(|socket| {
-        net::sockopt::set_socket_reuseaddr(&socket, true)?;
-        net::bind(&socket, &SocketAddr::new(host, port))
-    });
-    // Other errors mean that the machine has no IPv6.
-    bound == Err(rustix::io::Errno::ADDRINUSE)
 }
 
 /// The free space on the file system of `path`.

@@ -3,6 +3,8 @@
 //! Most tests spend their time waiting for elections, syncs and restarts, so they can overlap.
 //! Shared and exclusive tests run in alternating phases. A phase lasts as long as tests of its
 //! kind are queued, because each switch has to wait for the slowest running test.
+//!
+//! Under `tests/isolated` each test has a process of its own, and `tests/nextest.toml` decides.
 
 use std::collections::VecDeque;
 use std::io::Write as _;
@@ -30,7 +32,26 @@ pub fn shared() -> Permit {
 /// Waits until no other process test runs. The test says why in a comment. The machine's speed is no
 /// reason, unless the test is about default timeouts, or about another program's clock.
 pub fn alone() -> Permit {
+    if let Ok(group) = std::env::var("NEXTEST_TEST_GROUP") {
+        assert_eq!(group, "alone", "tests/nextest.toml must list this test");
+    }
     acquire(Mode::Exclusive)
+}
+
+/// Runs independent cases of one test, two at a time. It shortens a test whose cases mostly wait.
+pub fn in_pairs<T: Send>(cases: impl IntoIterator<Item = T>, run: impl Fn(T) + Sync) {
+    let cases: VecDeque<T> = cases.into_iter().collect();
+    let cases = Mutex::new(cases);
+    let next = || cases.lock().unwrap().pop_front();
+    let work = || {
+        while let Some(case) = next() {
+            run(case);
+        }
+    };
+    thread::scope(|scope| {
+        scope.spawn(work);
+        work();
+    });
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -11,27 +11,27 @@ use kvd::resp::Reply;
 use kvd_plugin_api::host::Plugin;
 use kvd_plugin_api::testkit::history::mark;
 use kvd_plugin_api::{ErrorKind, Op};
-use kvd_tests::{Node, alone, built, kvd, refused, repository, shared};
+use kvd_tests::{Node, alone, built, kvd, once_per_run, refused, repository, shared};
 use serde_json::Value;
 
-/// Compiles a library into the build directory, with warnings as errors.
+use super::plugin_kit::succeeds;
+
+/// Compiles a library into the build directory, with warnings as errors. Each name has one source
+/// and one set of flags.
 pub(crate) fn compiled(source: &str, name: &str, more: &[&str]) -> PathBuf {
     let library = built().join(format!("lib{name}.so"));
-    let mut cc = Command::new("cc");
-    cc.current_dir(repository())
-        .args(["-std=c11", "-Wall", "-Wextra", "-Werror", "-pedantic"])
-        .args(["-O2", "-shared", "-fPIC", "-pthread"])
-        .args(["-I", "plugin-api/include", "-I", "plugins/journal"])
-        .args(more)
-        .arg("-o")
-        .arg(&library)
-        .arg(source);
-    let output = cc.output().expect("cc is there: rustc links with it");
-    assert!(
-        output.status.success(),
-        "{}",
-        String::from_utf8_lossy(&output.stderr)
-    );
+    once_per_run(name, || {
+        let mut cc = Command::new("cc");
+        cc.current_dir(repository())
+            .args(["-std=c11", "-Wall", "-Wextra", "-Werror", "-pedantic"])
+            .args(["-O2", "-shared", "-fPIC", "-pthread"])
+            .args(["-I", "plugin-api/include", "-I", "plugins/journal"])
+            .args(more)
+            .arg("-o")
+            .arg(&library)
+            .arg(source);
+        succeeds(&cc.output().expect("cc is there: rustc links with it"));
+    });
     library
 }
 

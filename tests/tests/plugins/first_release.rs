@@ -3,47 +3,42 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::sync::OnceLock;
 
 use kvd::exit;
 use kvd::resp::Reply;
 use kvd_plugin_api::ErrorKind;
 use kvd_plugin_api::host::{Plugin, read_manifest};
-use kvd_tests::{Node, built, copy_folder, done, files_below, refused, repository, shared};
+use kvd_tests::{Node, copy_folder, done, files_below, once_per_run, refused, repository, shared};
 
 use crate::commands::data_types::{assert_has_every_type, write_every_type};
 use crate::plugins::c_plugin::journal;
 use crate::plugins::plugin_kit::{cargo, kit, succeeds};
 
 /// The frozen sources, in a directory where they can be built.
-fn sources() -> &'static Path {
-    static COPIED: OnceLock<PathBuf> = OnceLock::new();
-    COPIED.get_or_init(|| {
-        built();
-        let folder = kit().join("first-release");
+fn sources() -> PathBuf {
+    let folder = kit().join("first-release");
+    once_per_run("first-release", || {
         drop(fs::remove_dir_all(&folder));
         copy_folder(&repository().join("tests/releases/plugins"), &folder);
-        folder
-    })
+    });
+    folder
 }
 
 /// The plugin in Rust.
-fn first() -> &'static Path {
-    static BUILT: OnceLock<PathBuf> = OnceLock::new();
-    BUILT.get_or_init(|| {
+fn first() -> PathBuf {
+    once_per_run("first", || {
         let folder = sources().join("rust");
         // Use the workspace's lock file, so that nothing is downloaded.
         fs::copy(repository().join("Cargo.lock"), folder.join("Cargo.lock")).unwrap();
         succeeds(&cargo(&folder, &["build"]));
-        kit().join("debug/libkvd_first.so")
-    })
+    });
+    kit().join("debug/libkvd_first.so")
 }
 
 /// The plugin in C.
-fn first_c() -> &'static Path {
-    static BUILT: OnceLock<PathBuf> = OnceLock::new();
-    BUILT.get_or_init(|| {
-        let library = kit().join("libkvd_first_c.so");
+fn first_c() -> PathBuf {
+    let library = kit().join("libkvd_first_c.so");
+    once_per_run("first_c", || {
         let mut cc = Command::new("cc");
         cc.current_dir(sources())
             .args(["-O2", "-shared", "-fPIC", "-pthread"])
@@ -51,8 +46,8 @@ fn first_c() -> &'static Path {
             .arg(&library)
             .arg("c/first.c");
         succeeds(&cc.output().expect("cc is there: rustc links with it"));
-        library
-    })
+    });
+    library
 }
 
 /// The checks that a plugin of any release must pass.
@@ -92,8 +87,8 @@ fn serves(library: &Path, more: &[&str]) -> (String, String) {
 #[test]
 fn a_first_release_plugin_passes_the_check_and_serves() {
     let _shared = shared();
-    is_accepted(first(), "first");
-    let (info, log) = serves(first(), &["--backend-opt=label=of old"]);
+    is_accepted(&first(), "first");
+    let (info, log) = serves(&first(), &["--backend-opt=label=of old"]);
     assert!(info.contains("first_label:of old"), "{info}");
     assert!(log.contains("opened with the label of old"), "{log}");
 }
@@ -101,8 +96,8 @@ fn a_first_release_plugin_passes_the_check_and_serves() {
 #[test]
 fn a_first_release_c_plugin_passes_the_check_and_serves() {
     let _shared = shared();
-    is_accepted(first_c(), "first-c");
-    let (info, log) = serves(first_c(), &[]);
+    is_accepted(&first_c(), "first-c");
+    let (info, log) = serves(&first_c(), &[]);
     assert!(info.contains("backend_name:first-c"), "{info}");
     assert!(log.contains("first-c: opened"), "{log}");
 }
@@ -113,7 +108,7 @@ fn a_first_release_c_plugin_passes_the_check_and_serves() {
 fn later_api_additions_are_unsupported_only_by_old_plugins() {
     let _shared = shared();
     let given = |value: &str| vec![("slack".to_owned(), value.to_owned())];
-    for old in [first(), first_c()] {
+    for old in [&first(), &first_c()] {
         assert_eq!(read_manifest(old).unwrap().about, "");
         let temp = tempfile::tempdir().unwrap();
         let engine = Plugin::load(old).unwrap().open(temp.path(), &[]).unwrap();

@@ -10,7 +10,10 @@ use kvd::exit;
 use kvd::resp::Reply;
 use kvd_plugin_api::manifest::PLUGIN_API;
 pub(crate) use kvd_tests::kit;
-use kvd_tests::{Node, QUICK_TIMEOUTS, built, done, join, kvd, refused, repository, shared, until};
+use kvd_tests::{
+    Node, QUICK_TIMEOUTS, built, done, in_pairs, join, kvd, once_per_run, refused, repository,
+    shared, until,
+};
 use serde_json::Value;
 
 use crate::commands::limits::memory_mib;
@@ -42,9 +45,10 @@ fn text(output: &Output) -> String {
 }
 
 /// The packaged plugin API crate, unpacked on first use.
-fn interface() -> &'static Path {
-    static UNPACKED: OnceLock<PathBuf> = OnceLock::new();
-    UNPACKED.get_or_init(|| {
+fn interface() -> PathBuf {
+    let name = format!("kvd-plugin-api-{}", PLUGIN_API.trim_end_matches('\0'));
+    let unpacked = kit().join("unpacked");
+    once_per_run("interface", || {
         let args = [
             "package",
             "-p",
@@ -53,24 +57,24 @@ fn interface() -> &'static Path {
             "--allow-dirty",
         ];
         succeeds(&cargo(&repository(), &args));
-        let name = format!("kvd-plugin-api-{}", PLUGIN_API.trim_end_matches('\0'));
         let packed = kit().join("package").join(format!("{name}.crate"));
-        let unpacked = kit().join("unpacked");
         // Remove old files, which would be included, and whose timestamps would hide changes.
         drop(fs::remove_dir_all(&unpacked));
         fs::create_dir(&unpacked).unwrap();
         let mut tar = Command::new("tar");
         tar.arg("-xmf").arg(packed).arg("-C").arg(&unpacked);
         succeeds(&tar.output().expect("tar runs"));
-        unpacked.join(name)
-    })
+    });
+    unpacked.join(name)
 }
 
 /// A crate as `kvd plugin new` writes it.
 fn new_crate(name: &str) -> PathBuf {
     let folder = kit().join("crates").join(name);
     drop(fs::remove_dir_all(&folder));
-    let (api, path) = (interface().to_str().unwrap(), folder.to_str().unwrap());
+    let interface = interface();
+    let api = interface.to_str().unwrap();
+    let path = folder.to_str().unwrap();
     let output = kvd(&["plugin", "new", name, "--path", path, "--plugin-api", api]);
     succeeds(&output);
     // Use the workspace's lock file, so that nothing is downloaded.
@@ -86,9 +90,11 @@ fn rogue() -> &'static Path {
 
 /// Builds a library from one source file of the repository.
 pub(crate) fn engine_from(name: &str, source: &str) -> PathBuf {
-    let folder = new_crate(name);
-    fs::copy(repository().join(source), folder.join("src/lib.rs")).unwrap();
-    succeeds(&cargo(&folder, &["build"]));
+    once_per_run(name, || {
+        let folder = new_crate(name);
+        fs::copy(repository().join(source), folder.join("src/lib.rs")).unwrap();
+        succeeds(&cargo(&folder, &["build"]));
+    });
     kit().join(format!("debug/libkvd_{name}.so"))
 }
 
@@ -227,7 +233,7 @@ fn check_and_bench_refuse_a_bad_option_in_one_line() {
 #[test]
 fn the_shipped_plugin_libraries_pass_plugin_check() {
     let _shared = shared();
-    for name in ["files", "memory", "redb", "sled", "fjall"] {
+    in_pairs(["files", "memory", "redb", "sled", "fjall"], |name| {
         let library = built().join(format!("libkvd_{name}.so"));
         let (code, said) = check(&library, &["--crash", "3"]);
         assert_eq!(code, Some(exit::OK), "{said}");
@@ -247,7 +253,7 @@ fn the_shipped_plugin_libraries_pass_plugin_check() {
         assert!(said.contains(verdict), "{said}");
         let few = said.contains("; use --crash 100 for a thorough test");
         assert_eq!(few, name != "memory", "{said}");
-    }
+    });
 }
 
 #[test]
@@ -256,7 +262,7 @@ fn a_misbehaving_engine_fails_its_clause_without_aborting_the_check() {
     let (code, said) = check(rogue(), &[]);
     assert_eq!(code, Some(exit::OK), "{said}");
     // The fault, the clauses that trigger it, and the expected message.
-    for (fault, clause, how) in [
+    let faults = [
         (
             "panic in open",
             "new_engine_is_empty",
@@ -297,7 +303,8 @@ fn a_misbehaving_engine_fails_its_clause_without_aborting_the_check() {
             "reopened_engine_has_what_was_synced",
             "opened again with the mark 0, but 9 was synced",
         ),
-    ] {
+    ];
+    in_pairs(faults, |(fault, clause, how)| {
         let fault_option = format!("--backend-opt=fault={fault}");
         let mut options = vec![fault_option.as_str()];
         if fault.starts_with("block in") {
@@ -311,7 +318,7 @@ fn a_misbehaving_engine_fails_its_clause_without_aborting_the_check() {
         let failed = failed.unwrap_or_else(|| panic!("{fault}: {said}"));
         assert!(failed.contains(how), "{fault}: {said}");
         assert!(said.contains("kvd: backend '"), "{fault}: {said}");
-    }
+    });
     // A destructor's panic is caught, and breaks no clause.
     let (code, said) = check(rogue(), &["--backend-opt=fault=panic in drop"]);
     assert_eq!(code, Some(exit::OK), "{said}");
