@@ -10,7 +10,7 @@ use std::time::Duration;
 use kvd::resp::Reply;
 use kvd_tests::{
     Client, Hold, Node, QUICK_TIMEOUTS, StopAtEnd, cluster_with, join, leader, request, shared,
-    until,
+    until, variants,
 };
 
 use super::heavy_writes::{assert_fits, repeated};
@@ -129,7 +129,7 @@ fn a_storm_of_large_values_fits_the_container() {
     node.start();
     // A quick machine would keep up.
     delay(&node, "sync", Duration::from_millis(20), "groups/0/log");
-    for writes in [0, 1] {
+    for writes in variants(&[1], &[0]) {
         node.client().asks("CONFIG RESETSTAT", "OK");
         storm(
             &node,

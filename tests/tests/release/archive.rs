@@ -1,7 +1,7 @@
 //! The archive that a release wrote. Its base has the early keys, and its log the late ones.
 
 use kvd::exit;
-use kvd_tests::{done, refused, shared, until};
+use kvd_tests::{done, in_pairs, refused, shared, until};
 
 use super::fixtures::Fixture;
 use super::{level_9, level_10};
@@ -52,7 +52,7 @@ fn archives_of_each_release_are_listed_searched_and_restored() {
 #[test]
 fn an_upgraded_node_continues_the_archive_of_each_release() {
     let _shared = shared();
-    for (release, level) in RELEASES {
+    in_pairs(RELEASES, |(release, level)| {
         let fixture = Fixture::unpack(release, "archive");
         let (archive, writer) = (
             fixture.path("archive"),
@@ -79,7 +79,7 @@ fn an_upgraded_node_continues_the_archive_of_each_release() {
         node.start();
         node.client().asks("GET starts", "2");
         fixture.check(&node, level);
-    }
+    });
 }
 
 #[test]

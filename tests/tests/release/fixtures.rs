@@ -6,7 +6,7 @@ use std::process::Command;
 use std::time::UNIX_EPOCH;
 
 use kvd::resp::Reply;
-use kvd_tests::{Node, done, repository, shared, text};
+use kvd_tests::{Node, done, in_pairs, repository, shared, text};
 use serde_json::Value;
 use tempfile::TempDir;
 
@@ -156,7 +156,7 @@ fn check_contents(node: &Node, token: &str) {
 
 fn directories_open(ending: &str) {
     let _shared = shared();
-    for (release, level) in RELEASES {
+    in_pairs(RELEASES, |(release, level)| {
         for engine in ENGINES {
             let name = format!("{engine}-{ending}");
             Fixture::unpack(release, &name).serve(engine, level);
@@ -169,7 +169,7 @@ fn directories_open(ending: &str) {
                 fixture.serve(engine, level);
             }
         }
-    }
+    });
 }
 
 #[test]
@@ -185,7 +185,7 @@ fn killed_directories_of_each_release_replay_their_log() {
 #[test]
 fn backups_of_each_release_restore_to_every_engine() {
     let _shared = shared();
-    for (release, level) in RELEASES {
+    in_pairs(RELEASES, |(release, level)| {
         for engine in ENGINES {
             let fixture = Fixture::unpack(release, "backup");
             let (backup, dir) = (fixture.path("backup.snap"), fixture.path("node0"));
@@ -193,5 +193,5 @@ fn backups_of_each_release_restore_to_every_engine() {
             done(&["snapshot", "restore", &backup, &dir, "--backend", engine]);
             fixture.serve(engine, level);
         }
-    }
+    });
 }

@@ -1,7 +1,7 @@
 //! Crashes a node at each step of its bootstrap.
 
 use kvd::resp::Reply;
-use kvd_tests::{Node, shared, until};
+use kvd_tests::{Node, in_pairs, shared, until};
 
 use super::{Point, arm, ends_at};
 
@@ -71,13 +71,7 @@ fn a_node_recovers_from_a_crash_at_each_step_of_its_first_start() {
         node.start();
         assert_eq!(node.client().call(&["GET", "a"]), Reply::bulk(name));
     };
-    // The nodes are independent and mostly wait for the disk, so run them in parallel.
-    let (one, other) = points.split_at(points.len() / 2);
-    std::thread::scope(|scope| {
-        for half in [one, other] {
-            scope.spawn(|| half.iter().for_each(|point| born(*point)));
-        }
-    });
+    in_pairs(points, born);
 }
 
 /// The delays make apply publish its progress while the start reads the node's status.

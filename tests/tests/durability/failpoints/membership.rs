@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use kvd::resp::Reply;
-use kvd_tests::{Client, Node, QUICK_TIMEOUTS, free_port, shared, until};
+use kvd_tests::{Client, Node, QUICK_TIMEOUTS, free_port, in_pairs, shared, until};
 
 use super::{Cluster, Point, arm, ends_at};
 
@@ -123,9 +123,14 @@ impl Cluster {
 #[test]
 fn the_next_leader_finishes_a_membership_change() {
     let _shared = shared();
+    in_pairs([0, 1], crash_in_every_second_change);
+}
+
+/// Crashes the leader in a JOIN and in the LEAVE after it, at every second step from `start` on.
+fn crash_in_every_second_change(start: usize) {
     let temp = tempfile::tempdir().unwrap();
     let mut cluster = Cluster::of_redb(temp.path());
-    for (n, point) in JOINING.iter().enumerate() {
+    for (n, point) in JOINING.iter().enumerate().skip(start).step_by(2) {
         let mut newcomer = Cluster::newcomer(temp.path(), n);
         newcomer.start();
         let addr = newcomer.raft_addr();
@@ -164,9 +169,14 @@ fn the_next_leader_finishes_a_membership_change() {
 #[test]
 fn a_node_recovers_from_a_crash_at_each_step_of_join_and_leave() {
     let _shared = shared();
+    in_pairs([0, 1], crash_every_second_newcomer);
+}
+
+/// Crashes the node that joins and leaves, at every second step from `start` on.
+fn crash_every_second_newcomer(start: usize) {
     let temp = tempfile::tempdir().unwrap();
     let mut cluster = Cluster::of_redb(temp.path());
-    for (n, point) in JOINED.iter().enumerate() {
+    for (n, point) in JOINED.iter().enumerate().skip(start).step_by(2) {
         let mut newcomer = Cluster::newcomer(temp.path(), n);
         if point.0.starts_with("member_") {
             // A node that bootstraps a cluster passes there, too.

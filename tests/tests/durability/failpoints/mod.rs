@@ -16,7 +16,7 @@ use std::path::Path;
 
 use kvd::failpoints::POINTS;
 use kvd::resp::Reply;
-use kvd_tests::{Client, Node, QUICK_TIMEOUTS, join, until};
+use kvd_tests::{Client, Node, QUICK_TIMEOUTS, in_pairs, join, until};
 
 /// A failpoint, and how often it is passed before the process exits there.
 type Point = (&'static str, usize);
@@ -106,6 +106,18 @@ impl Writes {
             );
         }
     }
+}
+
+/// Steps of a test that need no other steps before them.
+type Part = fn(&mut Cluster);
+
+/// Runs the parts two at a time, each on a new cluster. Most of their time goes into waiting for
+/// elections and checkpoints.
+fn run_parts(start: fn(&Path) -> Cluster, parts: &[Part]) {
+    in_pairs(parts, |part| {
+        let temp = tempfile::tempdir().unwrap();
+        part(&mut start(temp.path()));
+    });
 }
 
 /// A cluster, and what it has acknowledged.

@@ -5,7 +5,7 @@ use std::path::Path;
 
 use kvd_tests::{Client, Node, QUICK_TIMEOUTS, shared, until};
 
-use super::{Cluster, Point, arm, ends_at};
+use super::{Cluster, Point, arm, ends_at, run_parts};
 
 /// Steps of a member that purges its log.
 pub(super) const CUTTING: &[Point] = &[
@@ -140,8 +140,11 @@ fn a_member_recovers_from_a_crash_at_each_step_of_a_purge() {
 #[test]
 fn members_recover_from_a_crash_at_each_step_of_a_snapshot_transfer() {
     let _shared = shared();
-    let temp = tempfile::tempdir().unwrap();
-    let mut cluster = small_logs(temp.path(), ["redb", "redb", "redb"]);
+    let start = |root: &Path| small_logs(root, ["redb", "redb", "redb"]);
+    run_parts(start, &[crash_the_receiver, crash_the_sender]);
+}
+
+fn crash_the_receiver(cluster: &mut Cluster) {
     let n = 2;
     cluster.be_away(n);
     for point in RECEIVING.iter().chain(STARTING) {
@@ -155,6 +158,9 @@ fn members_recover_from_a_crash_at_each_step_of_a_snapshot_transfer() {
         cluster.nodes[n].start();
         cluster.check(point.0);
     }
+}
+
+fn crash_the_sender(cluster: &mut Cluster) {
     for point in SENDING {
         let first = cluster.follower();
         let away = (first + 1) % 3;

@@ -3,7 +3,7 @@
 use kvd::resp::Reply;
 use kvd_tests::{Client, info_of, shared, until, variants};
 
-use super::{Cluster, Point, Writes, arm, ends_at};
+use super::{Cluster, Point, Writes, arm, ends_at, run_parts};
 
 /// Steps of a follower.
 pub(super) const FOLLOWING: &[Point] = &[
@@ -102,21 +102,29 @@ fn follower_ends(cluster: &mut Cluster, point: Point, mut go_on: impl FnMut(&Sce
 #[test]
 fn a_member_recovers_from_a_crash_at_each_step_of_a_write() {
     let _shared = shared();
-    let temp = tempfile::tempdir().unwrap();
-    let mut cluster = Cluster::of_redb(temp.path());
-    for point in FOLLOWING {
-        follower_ends(&mut cluster, *point, |scene, writes| {
-            writes.some(&scene.other);
-        });
-    }
+    run_parts(
+        Cluster::of_redb,
+        &[crash_in_flushes, crash_in_other_steps_of_a_write],
+    );
+}
+
+fn crash_in_flushes(cluster: &mut Cluster) {
     for point in STORING {
-        follower_ends(&mut cluster, *point, |scene, writes| {
+        follower_ends(cluster, *point, |scene, writes| {
             writes.some(&scene.other);
             scene.rests("backend_waiting_changes");
         });
     }
+}
+
+fn crash_in_other_steps_of_a_write(cluster: &mut Cluster) {
+    for point in FOLLOWING {
+        follower_ends(cluster, *point, |scene, writes| {
+            writes.some(&scene.other);
+        });
+    }
     for point in SYNCING {
-        follower_ends(&mut cluster, *point, |scene, writes| {
+        follower_ends(cluster, *point, |scene, writes| {
             writes.some(&scene.other);
             scene.rests("backend_durable_behind");
         });
@@ -125,8 +133,8 @@ fn a_member_recovers_from_a_crash_at_each_step_of_a_write() {
         let n = cluster.follower();
         cluster.restart_armed(n, *point);
         cluster.let_lead(n);
-        let scene = Scene::of(&cluster, n);
-        let Cluster { nodes, writes, .. } = &mut cluster;
+        let scene = Scene::of(cluster, n);
+        let Cluster { nodes, writes, .. } = cluster;
         ends_at(&mut nodes[n], *point, || {
             writes.some(&scene.other);
             if STORING.contains(point) {
@@ -138,13 +146,13 @@ fn a_member_recovers_from_a_crash_at_each_step_of_a_write() {
     }
     let large = "x".repeat(3 << 20);
     for point in CHUNK_CLOSED {
-        follower_ends(&mut cluster, *point, |scene, writes| {
+        follower_ends(cluster, *point, |scene, writes| {
             let mut client = Client::connect(&scene.other).unwrap();
             writes.one(&mut client, &large);
         });
     }
     for point in SWEEPING {
-        follower_ends(&mut cluster, *point, |scene, writes| {
+        follower_ends(cluster, *point, |scene, writes| {
             writes.some(&scene.other);
             let mut client = Client::connect(&scene.other).unwrap();
             assert_eq!(client.call(&["FLUSHALL"]), Reply::Ok);
@@ -156,10 +164,12 @@ fn a_member_recovers_from_a_crash_at_each_step_of_a_write() {
 #[test]
 fn a_member_recovers_from_a_crash_at_each_step_of_election_and_shutdown() {
     let _shared = shared();
-    let temp = tempfile::tempdir().unwrap();
-    let mut cluster = Cluster::of_redb(temp.path());
+    run_parts(Cluster::of_redb, &[crash_in_elections, crash_in_shutdowns]);
+}
+
+fn crash_in_elections(cluster: &mut Cluster) {
     for point in VOTING {
-        follower_ends(&mut cluster, *point, |scene, writes| {
+        follower_ends(cluster, *point, |scene, writes| {
             writes.some(&scene.other);
             let command = ["RAFT.TRANSFER_LEADER", &format!("node{}", scene.n)];
             let asked = Client::connect(&scene.other);
@@ -168,13 +178,16 @@ fn a_member_recovers_from_a_crash_at_each_step_of_election_and_shutdown() {
         });
     }
     for point in TRUNCATING {
-        let n = leave_a_tail(&mut cluster);
+        let n = leave_a_tail(cluster);
         arm(&mut cluster.nodes[n], *point);
         cluster.nodes[n].spawn();
         ends_at(&mut cluster.nodes[n], *point, || {});
         cluster.nodes[n].start();
         cluster.check(point.0);
     }
+}
+
+fn crash_in_shutdowns(cluster: &mut Cluster) {
     for point in STOPPING {
         let n = cluster.follower();
         cluster.restart_armed(n, *point);
@@ -182,7 +195,7 @@ fn a_member_recovers_from_a_crash_at_each_step_of_election_and_shutdown() {
         let other = cluster.beside(n);
         // SHUTDOWN closes the connection instead of replying.
         drop(cluster.nodes[n].client().try_call(&["SHUTDOWN"]));
-        let Cluster { nodes, writes, .. } = &mut cluster;
+        let Cluster { nodes, writes, .. } = cluster;
         ends_at(&mut nodes[n], *point, || writes.some(&other));
         nodes[n].start();
         cluster.check(point.0);
