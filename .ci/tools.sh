@@ -5,23 +5,34 @@ target=$(realpath -m "${CARGO_TARGET_DIR:-target}")
 tools=$target/tools
 PATH=$tools/path:$PATH
 
-# Installs the Debian packages that the checks need and the machine lacks.
+# usage: install_debian_packages PROGRAM:PACKAGE...
+# Installs each package whose program or file the machine lacks. An empty name is always lacking.
 install_debian_packages() {
     local pair missing=() as_root=()
-    for pair in make:make shellcheck:shellcheck redis-server:redis-server \
-        redis-benchmark:redis-tools etcd:etcd-server node:nodejs npm:npm sidekiq:ruby-sidekiq \
-        rubocop:rubocop luacheck:lua-check chromium:chromium openssl:openssl \
-        prometheus:prometheus ip:iproute2; do
-        command -v "${pair%:*}" >/dev/null || missing+=("${pair#*:}")
+    for pair in "$@"; do
+        case $pair in
+            /*) [ -e "${pair%:*}" ] ;;
+            *) command -v "${pair%:*}" >/dev/null ;;
+        esac || missing+=("${pair#*:}")
     done
-    python3 -c 'import ensurepip, venv' 2>/dev/null || missing+=(python3-venv)
-    command -v chromium >/dev/null || missing+=(fonts-liberation)
     [ ${#missing[@]} -gt 0 ] || return 0
     echo "installing ${missing[*]}"
     [ "$EUID" -eq 0 ] || as_root=(sudo)
     "${as_root[@]}" apt-get update -qq
     "${as_root[@]}" env DEBIAN_FRONTEND=noninteractive \
         apt-get install -y -qq --no-install-recommends "${missing[@]}" >/dev/null
+}
+
+# Installs the Debian packages that both .ci/run and .ci/release need.
+install_test_programs() {
+    local pairs=(
+        make:make shellcheck:shellcheck redis-server:redis-server redis-benchmark:redis-tools
+        node:nodejs npm:npm sidekiq:ruby-sidekiq rubocop:rubocop luacheck:lua-check
+        chromium:chromium openssl:openssl prometheus:prometheus ip:iproute2
+    )
+    python3 -c 'import ensurepip, venv' 2>/dev/null || pairs+=(:python3-venv)
+    command -v chromium >/dev/null || pairs+=(chromium:fonts-liberation)
+    install_debian_packages "${pairs[@]}"
 }
 
 # usage: install_from_conda NAME PACKAGE=VERSION [PROGRAM]
@@ -41,4 +52,10 @@ install_from_conda() {
 # Installs a program with install_from_conda, unless it is on the PATH.
 require_from_conda() {
     command -v "$1" >/dev/null || install_from_conda "$@"
+}
+
+# Installs cargo-nextest, unless the machine has a version that tests/nextest.toml accepts.
+require_nextest() {
+    cargo nextest show-config version --config-file tests/nextest.toml >/dev/null 2>&1 ||
+        install_from_conda cargo-nextest cargo-nextest=0.9.132
 }

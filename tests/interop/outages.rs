@@ -1,5 +1,5 @@
 //! Real clients through outages that reset no connection: a silent host, and a node that is cut off
-//! from its peers. Run with `--nocapture` to see how long each client needed.
+//! from its peers. Run with `--no-capture` to see how long each client needed.
 
 use std::net::TcpStream;
 use std::path::Path;
