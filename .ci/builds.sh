@@ -18,7 +18,35 @@ share_jemalloc() {
 }
 
 # Runs a command without these settings, and with a target folder of its own.
-optimised() {
-    env -u CFLAGS -u JEMALLOC_OVERRIDE -u CARGO_PROFILE_RELEASE_DEBUG \
-        -u CARGO_PROFILE_RELEASE_OPT_LEVEL "CARGO_TARGET_DIR=$target/optimised" "$@"
+optimised=(
+    env -u CFLAGS -u JEMALLOC_OVERRIDE -u CARGO_PROFILE_RELEASE_DEBUG
+    -u CARGO_PROFILE_RELEASE_OPT_LEVEL "CARGO_TARGET_DIR=$target/optimised"
+)
+
+# Builds kvd and the plugins as the harness of the tests does.
+build_for_tests() {
+    cargo build --locked --workspace --lib --bins --test template
 }
+
+# usage: use_build NAME [CARGO_OPTION]...
+# Makes an optimised build the one that the tests run. It is copied, because the next one replaces it.
+# A run copies it only once, because other stages may be using it.
+use_build() {
+    share_jemalloc
+    export KVD_BUILT=$target/optimised/$1
+    # shellcheck disable=SC2154 # stages.sh sets it.
+    local copied=$reports/$1.copied
+    {
+        flock 9
+        if [ ! -e "$copied" ]; then
+            "${optimised[@]}" cargo build --release --locked "${@:2}"
+            rm -rf "$KVD_BUILT"
+            mkdir -p "$KVD_BUILT"
+            cp "$target"/optimised/release/{kvd,libkvd_*.so} "$KVD_BUILT"
+            touch "$copied"
+        fi
+    } 9>"$reports/builds.lock"
+}
+
+use_shipped_build() { use_build shipped; }
+use_failpoints_build() { use_build failpoints --features kvd/failpoints; }

@@ -35,8 +35,10 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
+        # The job `image` takes the place of the stage `images`, which cannot run in a container.
         stages:
-          - build packages upgrade
+          - build start speed plugins bench packages git
+          - releases upgrade ordinary
           - previous
           - chaos shards interop
           - processes
