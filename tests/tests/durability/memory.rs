@@ -1,5 +1,7 @@
 //! The memory budget, and the checkpoints that it and the log's size cause.
 
+use std::time::{Duration, Instant};
+
 use kvd::resp::Reply;
 use kvd_tests::{Node, request, shared, until};
 
@@ -119,18 +121,42 @@ fn a_log_of_the_default_size_waits_for_a_checkpoint_and_is_then_purged() {
     });
 }
 
+/// A node also flushes at intervals, but never this soon after its start.
+const FIRST_PERIODIC_FLUSH: Duration = Duration::from_secs(15);
+
+/// Whether a new node is seen to flush a large backlog while only a pause can be the cause.
+fn flushes_in_a_pause(engine: &str) -> bool {
+    let temp = tempfile::tempdir().unwrap();
+    // The writes come near neither of these limits.
+    let flags = ["--maxmemory", "1gb", "--recovery-target", "600"];
+    let mut node = Node::new(temp.path(), engine, engine).with(&flags);
+    let before_start = Instant::now();
+    node.start();
+    // A flush that the idle node has just begun may still take the first write.
+    for round in 0..3 {
+        let mut mset = vec!["MSET".to_owned()];
+        mset.extend((0..20_000).flat_map(|n| [format!("key:{round}:{n}"), "x".to_owned()]));
+        assert_eq!(node.client().call(&mset), Reply::Ok);
+    }
+    let waiting_changes = || node.info_number("backend_waiting_changes");
+    if waiting_changes() < 20_000 {
+        return false;
+    }
+    let is_early = || before_start.elapsed() < FIRST_PERIODIC_FLUSH;
+    until(
+        "the changes are flushed, or a periodic flush is due",
+        || waiting_changes() == 0 || !is_early(),
+    );
+    is_early()
+}
+
 #[test]
 fn a_large_backlog_is_flushed_when_writes_pause() {
     let _shared = shared();
-    let temp = tempfile::tempdir().unwrap();
     for engine in ["redb", "memory"] {
-        let mut node = Node::new(temp.path(), engine, engine);
-        node.start();
-        let mut mset = vec!["MSET".to_owned()];
-        mset.extend((0..20_000).flat_map(|n| [format!("key:{n}"), "x".to_owned()]));
-        assert_eq!(node.client().call(&mset), Reply::Ok);
-        until("the changes are flushed", || {
-            node.info_number("backend_waiting_changes") == 0
+        // A late flush shows nothing, so a busy machine gets another node.
+        until(&format!("a pause causes a flush to {engine}"), || {
+            flushes_in_a_pause(engine)
         });
     }
 }
