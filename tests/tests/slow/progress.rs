@@ -2,7 +2,7 @@
 
 use std::path::Path;
 use std::process::Command;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use kvd::resp::Reply;
 use kvd_tests::http::{get, listening};
@@ -184,18 +184,33 @@ fn writes_are_paced_for_a_majority_that_applies_slowly() {
     let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
     let (nodes, _) = with_small_members(temp.path(), &[1, 2]);
-    slow_down_reads(&nodes[1], 40);
-    slow_down_reads(&nodes[2], 40);
-    let applied = |n: usize| nodes[n].info_number("raft_applied_index");
     let mut client = nodes[0].client();
-    let end = applied(1) + 300;
     let mut numbers = 0..;
-    // The client is several times as quick as the followers, so without pacing the backlog only grows.
     // The pauses between the polls bound the entries that a quick machine writes before pacing begins.
-    until("the followers' backlog settles under writes", || {
+    let mut write_five = || {
         for number in numbers.by_ref().take(5) {
             cold_write(&mut client, number);
         }
+    };
+
+    // Even a slow machine outruns these followers, and needs far less than their spacing for a write.
+    slow_down_reads(&nodes[1], 400);
+    slow_down_reads(&nodes[2], 400);
+    until("writes keep the spacing that the leader reports", || {
+        let seconds = nodes[0].info("raft_pacing_seconds").unwrap();
+        let spacing = Duration::from_secs_f64(seconds.parse().unwrap());
+        let began = Instant::now();
+        write_five();
+        spacing >= Duration::from_millis(100) && began.elapsed() >= 4 * spacing
+    });
+
+    slow_down_reads(&nodes[1], 40);
+    slow_down_reads(&nodes[2], 40);
+    let applied = |n: usize| nodes[n].info_number("raft_applied_index");
+    let end = applied(1) + 300;
+    // The client is several times as quick as the followers, so without pacing the backlog only grows.
+    until("the followers' backlog settles under writes", || {
+        write_five();
         let backlog = applied(0).saturating_sub(applied(1).max(applied(2)));
         applied(1) >= end && backlog < 100
     });
