@@ -55,6 +55,13 @@ fn has_lease(node: &Node) -> bool {
     node.info_number("raft_has_lease") == 1
 }
 
+/// Whether the node has stored the flag with which each later start holds back its votes.
+fn makes_promises(node: &Node) -> bool {
+    let identity = std::fs::read(node.dir.join("NODE")).unwrap();
+    let identity: serde_json::Value = serde_json::from_slice(&identity).unwrap();
+    identity["makes_promises"] == true
+}
+
 fn set_read_level(node: &Node, level: &str) {
     let mut client = node.client();
     client.asks(&format!("CONFIG SET read-level {level}"), "OK");
@@ -102,9 +109,11 @@ fn only_the_leaders_setting_counts(nodes: &[Node]) {
     let (leader, followers) = nodes.split_first().unwrap();
     assert_reads_by_rounds(leader);
     assert_eq!(leader.info("raft_lease_read_ratio").unwrap(), "0.00");
+    assert!(!followers.iter().any(makes_promises));
 
     set_read_level(leader, "lease");
     until_leased(leader, "GET key", "value");
+    assert!(followers.iter().any(makes_promises));
 
     set_read_level(leader, "linearizable");
     for follower in followers {
