@@ -248,8 +248,15 @@ fn a_flipped_bit_is_refused_even_in_the_last_flush() {
 fn a_value_cannot_pass_for_a_later_flush() {
     let mut log = MarkedLog::new();
     let mut value = log.flush(3, 400).after[..log.end()].to_vec();
-    // After a copy of the file, guess marks for every offset at which the value could begin.
     let start = log.journal.bytes();
+    // After a copy of the file comes a mark with the right salt, which names a later offset.
+    let header = FlushMark::all_in(&value, log.file().0).next().unwrap();
+    let misplaced = FlushMark {
+        offset: start + (1 << 20),
+        ..header
+    };
+    value.extend(misplaced.encode());
+    // Then guess marks for every offset at which the value could begin.
     for shift in 0..100 {
         let offset = start + shift + value.len() as u64;
         let mark = FlushMark {
