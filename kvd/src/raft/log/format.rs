@@ -218,6 +218,7 @@ mod tests {
     #[test]
     fn both_versions_are_read_and_a_later_one_is_refused() {
         let temp = tempfile::tempdir().unwrap();
+        Format::of(IDENTITY).write(temp.path()).unwrap();
         check(temp.path(), IDENTITY).unwrap();
         allow_marks(temp.path(), IDENTITY).unwrap();
         check(temp.path(), IDENTITY).unwrap();
