@@ -50,3 +50,13 @@ use_build() {
 
 use_shipped_build() { use_build shipped; }
 use_failpoints_build() { use_build failpoints --features kvd/failpoints; }
+
+last_release() {
+    tests/releases/build --list | tail -1
+}
+
+# Runs the benchmark with these arguments.
+benchmark() {
+    "${optimised[@]}" cargo run --release --locked --manifest-path bench/Cargo.toml \
+        --target-dir "$target/benchmark" -- "$@"
+}

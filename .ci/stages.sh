@@ -186,6 +186,8 @@ run_stages() {
     reports=$(mktemp -d)
     running_lanes=()
     trap report_stages EXIT
+    # Otherwise bash would go on after a command that handles Ctrl-C itself, as cargo-nextest does.
+    trap 'exit 130' INT
     # A stage's outcome is shown at once, even if its output is kept for later.
     exec 3>&1
     run_if_selected "${first[@]}"
