@@ -16,6 +16,7 @@ use kvd_tests::{
 use super::heavy_writes::{assert_fits, repeated};
 use crate::dialogue::{Dialogue as _, shown};
 use crate::slow::delays::{HANG, delay, delayable, release};
+use crate::slow::impatient::stall::until_no_write_is_queued;
 
 const CLIENTS: usize = 200;
 
@@ -247,6 +248,7 @@ fn endless_script(node: &Node) -> Client {
     slow.send(&["EVAL", "redis.call('INCR', 'slow') while true do end", "0"])
         .unwrap();
     while !shown(&monitor.receive().unwrap()).contains("lua]") {}
+    until_no_write_is_queued(node);
     slow
 }
 

@@ -7,7 +7,8 @@ use kvd::exit;
 use kvd::resp::Reply;
 use kvd_tests::http::{get, listening};
 use kvd_tests::{
-    Client, Node, QUICK_TIMEOUTS, assert_equal_replicas, join, leader, pause, shared, text, until,
+    Client, Node, QUICK_TIMEOUTS, assert_equal_replicas, in_pairs, join, leader, pause, shared,
+    text, until,
 };
 
 use super::delays::{HANG, delay, delayable, release};
@@ -296,9 +297,10 @@ fn the_long_checkpoint_of_a_large_command_is_no_hang() {
 
 #[test]
 fn a_hung_checkpoint_stops_only_the_members_that_have_it() {
-    for (kind, places) in [("sync", LEADER), ("write", FOLLOWER), ("sync", ALL)] {
+    let cases = [("sync", LEADER), ("write", FOLLOWER), ("sync", ALL)];
+    in_pairs(cases, |(kind, places)| {
         engine_hangs(kind, places, "hangs: a write or sync of the engine");
-    }
+    });
 }
 
 #[test]

@@ -4,7 +4,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use kvd::resp::Reply;
-use kvd_tests::{Client, Node, shared, until};
+use kvd_tests::{Client, Node, in_pairs, shared, until};
 
 use super::delays::delay;
 use super::impatient::stall::{PATIENT, Stall, StallCause, members, waiting};
@@ -81,8 +81,8 @@ fn a_worker_that_comes_back_to_a_follower_does_not_end_the_same_batch_again() {
 
 #[test]
 fn workers_that_come_back_end_no_batch_at_earlier_levels() {
-    workers_that_come_back(1, &["--max-feature-level=13"]);
-    workers_that_come_back(1, &["--max-feature-level=9"]);
+    let levels = ["--max-feature-level=13", "--max-feature-level=9"];
+    in_pairs(levels, |level| workers_that_come_back(1, &[level]));
 }
 
 #[test]

@@ -6,7 +6,7 @@ pub(crate) mod delays;
 mod directory;
 pub(crate) mod disks;
 mod idle_workers;
-mod impatient;
+pub(crate) mod impatient;
 mod leaders;
 mod progress;
 mod resolver;

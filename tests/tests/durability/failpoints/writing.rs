@@ -3,7 +3,7 @@
 use kvd::resp::Reply;
 use kvd_tests::{Client, info_of, shared, until, variants};
 
-use super::{Cluster, Point, Writes, arm, ends_at, run_parts};
+use super::{Cluster, Part, Point, Writes, arm, ends_at, run_parts};
 
 /// Steps of a follower.
 pub(super) const FOLLOWING: &[Point] = &[
@@ -102,17 +102,29 @@ fn follower_ends(cluster: &mut Cluster, point: Point, mut go_on: impl FnMut(&Sce
 #[test]
 fn a_member_recovers_from_a_crash_at_each_step_of_a_write() {
     let _shared = shared();
-    run_parts(
-        Cluster::of_redb,
-        &[crash_in_flushes, crash_in_other_steps_of_a_write],
-    );
+    let parts: [Part; 4] = [
+        |cluster| crash_in_flushes(cluster, &STORING[..2]),
+        |cluster| crash_in_flushes(cluster, &STORING[2..]),
+        crash_in_syncs,
+        crash_in_other_steps_of_a_write,
+    ];
+    run_parts(Cluster::of_redb, &parts);
 }
 
-fn crash_in_flushes(cluster: &mut Cluster) {
-    for point in STORING {
+fn crash_in_flushes(cluster: &mut Cluster, points: &[Point]) {
+    for point in points {
         follower_ends(cluster, *point, |scene, writes| {
             writes.some(&scene.other);
             scene.rests("backend_waiting_changes");
+        });
+    }
+}
+
+fn crash_in_syncs(cluster: &mut Cluster) {
+    for point in SYNCING {
+        follower_ends(cluster, *point, |scene, writes| {
+            writes.some(&scene.other);
+            scene.rests("backend_durable_behind");
         });
     }
 }
@@ -121,12 +133,6 @@ fn crash_in_other_steps_of_a_write(cluster: &mut Cluster) {
     for point in FOLLOWING {
         follower_ends(cluster, *point, |scene, writes| {
             writes.some(&scene.other);
-        });
-    }
-    for point in SYNCING {
-        follower_ends(cluster, *point, |scene, writes| {
-            writes.some(&scene.other);
-            scene.rests("backend_durable_behind");
         });
     }
     for point in &variants(LEADING, STORING) {

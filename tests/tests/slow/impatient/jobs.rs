@@ -8,7 +8,7 @@ use kvd_tests::{
     Client, Node, QUICK_TIMEOUTS, assert_equal_replicas, pause, rounds, shared, until,
 };
 
-use super::stall::{PATIENT, Stall, StallCause, answered, members, waiting};
+use super::stall::{PATIENT, Stall, StallCause, answered, has_queued_writes, members, waiting};
 use crate::cluster::hazards::proxied::Wired;
 use crate::commands::blocking::{blocked, until_blocked};
 use crate::dialogue::{Dialogue as _, shown};
@@ -28,11 +28,6 @@ fn queued_jobs(node: &Node) -> Vec<String> {
         Reply::Array(jobs) => jobs.iter().map(shown).collect(),
         other => panic!("{other:?}"),
     }
-}
-
-pub(super) fn has_queued_writes(node: &Node) -> bool {
-    let queue = node.info("queuestat_writes").unwrap();
-    !queue.starts_with("waiting=0,")
 }
 
 /// The stall lasts until the leader has served or closed all workers.

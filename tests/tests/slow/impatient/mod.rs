@@ -4,5 +4,5 @@ mod chains;
 mod closed;
 mod jobs;
 mod pauses;
-pub(super) mod stall;
+pub(crate) mod stall;
 mod writes;

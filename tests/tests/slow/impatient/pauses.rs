@@ -5,8 +5,10 @@ use std::time::Duration;
 
 use kvd_tests::{Client, Node, pause, shared, until};
 
-use super::jobs::has_queued_writes;
-use super::stall::{PATIENT, Stall, StallCause, assert_closed, members, send, until_read, waiting};
+use super::stall::{
+    PATIENT, Stall, StallCause, assert_closed, has_queued_writes, members, send, until_read,
+    waiting,
+};
 use crate::dialogue::{Dialogue as _, shown};
 
 fn paused(node: &Node) -> Client {

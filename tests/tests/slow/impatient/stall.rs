@@ -52,6 +52,7 @@ impl<'n> Stall<'n> {
                 let script = "redis.log(redis.LOG_WARNING, ARGV[1]) while true do end";
                 client.send(&["EVAL", script, "0", SCRIPT_RUNS]).unwrap();
                 until(SCRIPT_RUNS, || runs() > before);
+                until_no_write_is_queued(leader);
             }
             StallCause::HungSync => {
                 delay(leader, "sync", HANG, "/");
@@ -76,6 +77,17 @@ impl<'n> Stall<'n> {
             StallCause::HungSync => release(self.leader),
         }
     }
+}
+
+pub(crate) fn has_queued_writes(node: &Node) -> bool {
+    let queue = node.info("queuestat_writes").unwrap();
+    !queue.starts_with("waiting=0,")
+}
+
+/// The queue's length is sampled, so it may still count writes that have left. Once it has been 0, it
+/// counts only later ones.
+pub(crate) fn until_no_write_is_queued(node: &Node) {
+    until("no earlier write is queued", || !has_queued_writes(node));
 }
 
 /// Sends a pipeline, and returns its size in bytes. Spaces separate the words of a command.
