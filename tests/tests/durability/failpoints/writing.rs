@@ -102,25 +102,17 @@ fn follower_ends(cluster: &mut Cluster, point: Point, mut go_on: impl FnMut(&Sce
 #[test]
 fn a_member_recovers_from_a_crash_at_each_step_of_a_write() {
     let _shared = shared();
-    let parts: [Part; 4] = [
-        |cluster| crash_in_flushes(cluster, &STORING[..2]),
-        |cluster| crash_in_flushes(cluster, &STORING[2..]),
-        crash_in_syncs,
-        crash_in_other_steps_of_a_write,
-    ];
+    let parts: [Part; 2] = [crash_in_checkpoints, crash_in_other_steps_of_a_write];
     run_parts(Cluster::of_redb, &parts);
 }
 
-fn crash_in_flushes(cluster: &mut Cluster, points: &[Point]) {
-    for point in points {
+fn crash_in_checkpoints(cluster: &mut Cluster) {
+    for point in STORING {
         follower_ends(cluster, *point, |scene, writes| {
             writes.some(&scene.other);
             scene.rests("backend_waiting_changes");
         });
     }
-}
-
-fn crash_in_syncs(cluster: &mut Cluster) {
     for point in SYNCING {
         follower_ends(cluster, *point, |scene, writes| {
             writes.some(&scene.other);
@@ -163,6 +155,7 @@ fn crash_in_other_steps_of_a_write(cluster: &mut Cluster) {
             let mut client = Client::connect(&scene.other).unwrap();
             assert_eq!(client.call(&["FLUSHALL"]), Reply::Ok);
             writes.acknowledged.clear();
+            scene.rests("backend_waiting_changes");
         });
     }
 }
