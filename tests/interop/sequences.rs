@@ -13,29 +13,36 @@ use crate::programs::Redis;
 
 #[test]
 fn data_types_reply_as_in_redis_7_4() {
-    compare_with("redis-server-7", "redis", &[]);
+    compare_with("redis-server-7", &[], "redis", &[]);
 }
 
 #[test]
 fn data_types_reply_as_in_redis_7_0_at_feature_level_6() {
-    compare_with("redis-server", "redis", &["--max-feature-level=6"]);
+    compare_with("redis-server", &[], "redis", &["--max-feature-level=6"]);
 }
 
 #[test]
 fn newer_commands_reply_as_in_valkey_9() {
-    compare_with("valkey-server", "valkey", &[]);
+    compare_with("valkey-server", &[], "valkey", &[]);
 }
 
 #[test]
 fn commands_of_redis_8_reply_as_in_redis_8() {
-    compare_with("redis-server-8", "redis-8", &[]);
+    // With ACKED, Redis may stop trimming at the end of a node and leave acknowledged entries.
+    let one_node = [
+        "--stream-node-max-entries",
+        "0",
+        "--stream-node-max-bytes",
+        "0",
+    ];
+    compare_with("redis-server-8", &one_node, "redis-8", &[]);
 }
 
-fn compare_with(program: &str, folder: &str, flags: &[&str]) {
+fn compare_with(program: &str, program_flags: &[&str], folder: &str, kvd_flags: &[&str]) {
     let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
-    let reference = Redis::start_program(program, temp.path());
-    let mut node = Node::new(temp.path(), "node", "redb").with(flags);
+    let reference = Redis::start_with(program, temp.path(), program_flags);
+    let mut node = Node::new(temp.path(), "node", "redb").with(kvd_flags);
     node.start();
     let (mut grammars, mut failures) = (0, Vec::new());
     for file in fs::read_dir(repository().join("tests/interop/sequences").join(folder)).unwrap() {
