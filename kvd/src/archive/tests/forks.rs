@@ -207,6 +207,11 @@ impl World {
             *leader = self.claim(cluster, Some(leader.folder));
         }
         self.copy(cluster, leader, cluster.applied());
+        // A purged log cannot be compared, so another history may show only beside the new pieces.
+        if own(leader).is_none() {
+            *leader = self.claim(cluster, Some(leader.folder));
+            self.copy(cluster, leader, cluster.applied());
+        }
         let mut timeline = own(leader).expect("nobody else has written meanwhile");
         if timeline.lacks_base_for(leader.next) {
             self.take_base(cluster, leader.folder);
