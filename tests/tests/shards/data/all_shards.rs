@@ -68,11 +68,13 @@ fn while_busy<T>(nodes: &[Node], work: impl FnOnce() -> T) -> T {
     })
 }
 
+/// Waits for the first base too, which a fast node would take only after the next writes.
 fn await_archive(nodes: &[Node]) {
     for node in nodes {
         let applied = node.info_number("raft_applied_index");
         until("the archive has caught up", || {
             node.info_number("archive_index") >= applied
+                && node.info_number("archive_last_base_time") > 0
         });
     }
 }
@@ -114,6 +116,7 @@ fn one_find_and_one_load_undo_a_flushall_on_all_shards_during_a_rebalance() {
     let archive = text(&archive);
     let nodes = skewed(temp.path(), &["--archive", archive, "--archive-max-lag=1s"]);
     fill(&nodes);
+    await_archive(&nodes);
     let filled_ms = time_ms(&nodes[1]);
     while_busy(&nodes, || {
         until("the keys are older than the slowest clock", || {
@@ -131,12 +134,8 @@ fn one_find_and_one_load_undo_a_flushall_on_all_shards_during_a_rebalance() {
         });
         await_archive(&nodes);
         let load = ["archive", "load", archive, &before_flushall(archive)];
-        run(
-            &nodes[1],
-            &load,
-            0,
-            &["shard0: timeline", "shard2: timeline"],
-        );
+        // The moves and the clocks decide which shards the slots come from.
+        run(&nodes[1], &load, 0, &[": timeline ", "keys added: "]);
     });
     assert_filled(&nodes[0]);
     assert_eq!(nodes.iter().map(size).sum::<usize>(), KEYS + 1);
@@ -224,6 +223,11 @@ fn a_load_refuses_slots_whose_arrival_is_not_archived() {
         node.set_env("KVD_ARCHIVE_MAX_LAG", Some(lag));
         node.start();
     }
+    // A node archives what it has at its start, whatever its lag may be.
+    until("the target has its first base", || {
+        nodes[1].info_number("archive_last_base_time") > 0
+    });
+    await_archive(&nodes[..1]);
     move_slots(&nodes[0], 3300, 3300, "shard1");
     nodes[1].client().asks("SET b new", "OK");
     let set_ms = time_ms(&nodes[1]);
@@ -242,6 +246,11 @@ fn a_load_refuses_a_time_that_an_idle_shard_may_have_had_twice() {
     let archive = temp.path().join("archive");
     let archive = text(&archive);
     let nodes = skewed(temp.path(), &["--archive", archive, "--archive-max-lag=1s"]);
+    await_archive(&nodes);
+    let started_ms = time_ms(&nodes[1]);
+    until("the fastest clock's first entries are in the past", || {
+        time_ms(&nodes[0]) > started_ms
+    });
     for off_ms in [3_600_000, 0] {
         std::fs::write(nodes[1].dir.with_extension("clock"), off_ms.to_string()).unwrap();
         (nodes[1].client()).asks("RAFT.RESETTIME; FLUSHDB", "OK; OK");
@@ -259,6 +268,7 @@ fn a_load_has_every_key_at_each_time_around_a_move_between_skewed_clocks() {
     let archive = text(&archive);
     let nodes = skewed(temp.path(), &["--archive", archive, "--archive-max-lag=1s"]);
     nodes[0].client().asks("SET b kept", "OK");
+    await_archive(&nodes);
     let set_ms = time_ms(&nodes[0]);
     until("the key is older than the slowest clock", || {
         time_ms(&nodes[2]) > set_ms
