@@ -188,7 +188,11 @@ fn a_revocation_reaches_idle_connections_on_other_nodes() {
     admin.asks("CLIENT KILL USER u", "1");
     assert_closed(local);
 
+    // A command that is still on its way when its user is deleted gets NOAUTH before the close.
     blocked.say("BLPOP absent 0");
+    until("the client blocks again", || {
+        nodes[1].info_number("blocked_clients") == 1
+    });
     let mut own = login(&nodes[0], "u pw");
     own.asks("ACL DELUSER u", "1");
     admin.asks("ACL SETUSER u on >pw +@all ~* &*", "OK");
