@@ -1,5 +1,8 @@
 //! A node that is cut off from its peers, but not from its clients.
 
+use std::thread::sleep;
+use std::time::Duration;
+
 use kvd::resp::Reply;
 use kvd_tests::proxy::Trouble;
 use kvd_tests::{Node, QUICK_TIMEOUTS, leader, shared, until};
@@ -7,6 +10,10 @@ use kvd_tests::{Node, QUICK_TIMEOUTS, leader, shared, until};
 use crate::cluster::hazards::proxied::Wired;
 use crate::commands::acl::assert_closed;
 use crate::dialogue::{Dialogue as _, shown};
+
+/// A node that had no leader asks for a majority every 20 ms. If it is cut off before it has an answer,
+/// it sees one long loss, and its clients count as newer ones. No status shows that answer.
+const CONTACT_TIME: Duration = Duration::from_millis(250);
 
 fn role(node: &Node) -> String {
     match node.client().call(&["ROLE"]) {
@@ -81,6 +88,7 @@ fn a_cut_off_follower_with_users_closes_its_clients() {
     let (_shared, temp) = (shared(), tempfile::tempdir().unwrap());
     let wired = Wired::start(temp.path(), 3, 3, &[QUICK_TIMEOUTS]);
     wired.lead(1);
+    sleep(CONTACT_TIME);
     let mut admin = wired.nodes[1].client();
     admin.asks("ACL SETUSER app on >pw +@all ~* &*", "OK");
     clients_move_on(&wired, "AUTH app pw");
