@@ -1,6 +1,6 @@
 //! Bounds the commits that a program's senders wait for. Nothing here is timed.
 
-use super::differences::closed_connections_may_not_share;
+use super::differences::{closed_connections_may_not_share, rounds_may_not_share};
 use super::finding::{FaultKind, Finding};
 use super::pipeline::Pipeline;
 use super::program::{Ending, Login, Program};
@@ -58,6 +58,7 @@ fn bound(program: &Program, pipelines: &[Pipeline]) -> usize {
     for (pipeline, ending) in pipelines.iter().zip(&program.endings) {
         if *ending == Ending::Waits || closed_connections_may_not_share(program) {
             total += (batches_by_size(&[pipeline]) + ends) * per_batch;
+            total += program.rounds * usize::from(rounds_may_not_share(program));
         } else {
             closed.push(pipeline);
         }

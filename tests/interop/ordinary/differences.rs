@@ -51,8 +51,21 @@ pub(super) fn closed_connections_may_not_share(program: &Program) -> bool {
         || program.shape.wrapper == Wrapper::WatchedTransaction && program.rounds > 1
 }
 
+/// Whether each round may take a commit of its own, as `docs/develop/pipelines.md` says of tracked
+/// scripts beside a worker that stays blocked.
+pub(super) fn rounds_may_not_share(program: &Program) -> bool {
+    let shape = &program.shape;
+    let stays_blocked = program.workers.count > 0 && !shape.operations().any(Operation::is_push);
+    // Apply cannot cut a batch with tracked scripts, so it ends wherever a script may wake the worker.
+    stays_blocked && program.uses_tracking && shape.has_scripts() && shape.scripts_name_queue
+}
+
 /// Whether kvd may take many more commits than a release.
 pub(super) fn commits_may_exceed_release(program: &Program) -> bool {
+    // 0.6.0 had no rule that ends a batch for the sake of a worker.
+    if rounds_may_not_share(program) {
+        return true;
+    }
     // 0.6.0 neither withdrew pops nor kept the order of closed connections.
     let earlier = &program.endings[..program.endings.len() - 1];
     closed_connections_may_not_share(program)
