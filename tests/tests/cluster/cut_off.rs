@@ -1,11 +1,10 @@
 //! A node that is cut off from its peers, but not from its clients.
 
-use std::thread::sleep;
 use std::time::Duration;
 
 use kvd::resp::Reply;
 use kvd_tests::proxy::Trouble;
-use kvd_tests::{Node, QUICK_TIMEOUTS, leader, shared, until};
+use kvd_tests::{Node, QUICK_TIMEOUTS, leader, pause, shared, until};
 
 use crate::cluster::hazards::proxied::Wired;
 use crate::commands::acl::assert_closed;
@@ -88,7 +87,7 @@ fn a_cut_off_follower_with_users_closes_its_clients() {
     let (_shared, temp) = (shared(), tempfile::tempdir().unwrap());
     let wired = Wired::start(temp.path(), 3, 3, &[QUICK_TIMEOUTS]);
     wired.lead(1);
-    sleep(CONTACT_TIME);
+    pause("the follower confirms its new leader", CONTACT_TIME);
     let mut admin = wired.nodes[1].client();
     admin.asks("ACL SETUSER app on >pw +@all ~* &*", "OK");
     clients_move_on(&wired, "AUTH app pw");
