@@ -29,6 +29,7 @@ install_test_programs() {
         make:make shellcheck:shellcheck redis-server:redis-server redis-benchmark:redis-tools
         node:nodejs npm:npm sidekiq:ruby-sidekiq rubocop:rubocop luacheck:lua-check
         chromium:chromium openssl:openssl prometheus:prometheus ip:iproute2
+        /usr/include/fuse3/fuse.h:libfuse3-dev mkfs.ext4:e2fsprogs
     )
     python3 -c 'import ensurepip, venv' 2>/dev/null || pairs+=(:python3-venv)
     command -v chromium >/dev/null || pairs+=(chromium:fonts-liberation)

@@ -26,6 +26,7 @@ pub mod metrics;
 pub mod node;
 pub mod offline;
 pub mod outcome;
+mod page_cache;
 #[doc(hidden)]
 pub mod progress;
 pub mod push;

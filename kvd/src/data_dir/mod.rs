@@ -7,6 +7,7 @@
 //! DIR/groups/0/log      the Raft log
 //! DIR/groups/0/engine   the engine's files
 //! DIR/groups/0/snapshots
+//! DIR/groups/0/ENGINE-BUSY   not empty if the engine's last write did not end
 //! DIR/replaced-N        a node that a restore has moved aside
 //! DIR/import-partial    a node that a start is building from Redis's files
 //! ```
@@ -19,6 +20,7 @@ mod replace;
 mod staging;
 #[cfg(test)]
 mod tests;
+mod tracked_engine;
 
 use std::fs::{File, OpenOptions, TryLockError};
 use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
@@ -38,6 +40,7 @@ pub use self::replace::{is_half_restored, last_replaced, set_aside};
 use self::replace::{is_ready_for_restore, unmark};
 #[doc(hidden)]
 pub use self::staging::{Occupant, Staging};
+pub(crate) use self::tracked_engine::open_tracked;
 use crate::env::Random;
 #[doc(hidden)]
 pub use crate::fs::{replace_file, sync_dir, unfinished};

@@ -30,7 +30,7 @@ pub use self::new_cluster::{
 pub use self::new_node::NewNode;
 pub use self::repair::{Repaired, applied_index, drop_from, drop_tail};
 pub use self::verify::{DataReport, Saved, save_snapshot, verify_data, write_snapshot};
-use crate::data_dir::{DataDir, DataDirError, Stage};
+use crate::data_dir::{DataDir, DataDirError, Stage, open_tracked};
 use crate::env::MemoryLimits;
 use crate::node::OpenEngine;
 use crate::raft::apply::entries::executor::{Executor, Stop};
@@ -111,7 +111,7 @@ struct StoppedNode {
 impl StoppedNode {
     /// Opens the engine and the snapshots, and finishes an interrupted snapshot installation.
     fn open(dir: &DataDir, open_engine: &OpenEngine) -> Result<Self, Error> {
-        let engine = open_engine(&dir.engine())?;
+        let engine = open_tracked(&dir.engine(), &**open_engine)?;
         let store = Arc::new(Store::new(engine));
         let snapshots = Arc::new(SnapshotDir::open(&dir.snapshots())?);
         state_machine::recover(&store, &snapshots)?;

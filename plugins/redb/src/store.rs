@@ -191,7 +191,7 @@ impl Store {
         let mut shorter = 0;
         for op in batch {
             // Any change may spill pages. Wait between changes, where redb holds no locks.
-            self.backlog.room();
+            self.backlog.room().map_err(from_redb)?;
             match *op {
                 Op::Put(key, value) => {
                     let before = table.insert(key, value).map_err(from_redb)?;

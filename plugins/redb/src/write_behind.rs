@@ -42,6 +42,8 @@ struct State {
     /// The number of running syncs, which write back the rest themselves.
     syncs: usize,
     has_ended: bool,
+    /// The thread's failure, until a change reports it.
+    failure: Option<io::Error>,
 }
 
 impl Backlog {
@@ -72,11 +74,15 @@ impl Backlog {
     }
 
     /// Blocks while too much is dirty. Must not be called by a reader or under redb's locks.
-    pub(crate) fn room(&self) {
+    ///
+    /// Fails after a writeback has failed. The cache may evict those pages, and redb would then read
+    /// their old contents.
+    pub(crate) fn room(&self) -> io::Result<()> {
         let mut state = self.lock();
         while state.syncs == 0 && state.dirty.bytes() > BEHIND_MAX {
             state = self.wait(state);
         }
+        state.failure.take().map_or(Ok(()), Err)
     }
 }
 
@@ -88,7 +94,9 @@ impl WriteBehind {
         let follow = move || {
             while let Some(piece) = known.piece() {
                 // A failure here also fails the next sync, which uses another descriptor.
-                drop(write_out_yielding(&file, piece));
+                if let Err(error) = write_out_yielding(&file, piece) {
+                    known.lock().failure = Some(error);
+                }
             }
         };
         #[expect(
@@ -182,14 +190,23 @@ mod tests {
     }
 
     #[test]
+    #[cfg(target_os = "linux")]
+    fn a_failed_writeback_fails_the_next_change() {
+        let (_reader, pipe) = io::pipe().unwrap();
+        let behind = WriteBehind::start(std::os::fd::OwnedFd::from(pipe).into()).unwrap();
+        behind.written(0, 2 * BEHIND_MAX as usize);
+        assert!(behind.backlog.room().is_err());
+    }
+
+    #[test]
     fn changes_block_on_a_large_backlog_except_during_a_sync() {
         let behind = start();
         behind.written(0, 64 * BEHIND_MAX as usize);
-        behind.backlog.room();
+        behind.backlog.room().unwrap();
         assert!(behind.backlog.lock().dirty.bytes() <= BEHIND_MAX);
         let _rest = behind.rest();
         behind.written(0, 2 * BEHIND_MAX as usize);
-        behind.backlog.room();
+        behind.backlog.room().unwrap();
         assert!(behind.backlog.lock().dirty.bytes() > BEHIND_MAX);
     }
 }

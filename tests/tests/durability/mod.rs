@@ -5,6 +5,7 @@ pub(crate) mod checkpoints;
 pub(crate) mod compaction;
 pub(crate) mod deltas;
 pub(crate) mod disk;
+mod failed_syncs;
 pub(crate) mod failpoints;
 pub(crate) mod io_errors;
 pub(crate) mod log_check;

@@ -13,7 +13,7 @@ use kvd_core::{crash_point, planted, storage};
 use tokio::sync::watch;
 
 use crate::config::Values;
-use crate::data_dir::{Identity, Stage};
+use crate::data_dir::{Identity, Stage, open_tracked};
 use crate::env::disk_share;
 use crate::metrics::Metrics;
 use crate::node::core::{Core, Leadership};
@@ -83,7 +83,7 @@ impl Opener {
             (dir.log(), dir.engine(), dir.snapshots())
         };
         kvd_plugin_api::host::pace_writeback_with(disk_share::after_engine_piece);
-        let engine = (self.open_engine)(&engine_dir).map_err(StartError::Engine)?;
+        let engine = open_tracked(&engine_dir, &*self.open_engine).map_err(StartError::Engine)?;
         crash_point!("open_engine_after");
         if let Err(misfit) = setup.settings.limits.keyspace().fit(&engine.limits()) {
             let message = format!("'{}' {misfit}", engine.name());

@@ -155,9 +155,6 @@ impl FileJournal {
         };
         if fresh {
             journal.checkpoint()?;
-        } else {
-            // The data just read may be only in the page cache, and is about to be applied.
-            journal.open.file.handle().sync_data()?;
         }
         journal.retire();
         Ok(journal)

@@ -7,7 +7,8 @@
 //!
 //! After a failed write or sync nothing more is written: all waiters get the error, and the process
 //! is asked to exit. The operating system may already have dropped the pages that it failed to
-//! write, so a second sync would report success for data that is gone.
+//! write, so a second sync would report success for data that is gone. The next open compares the last
+//! file with the disk for the same reason.
 
 mod check;
 mod chunk;

@@ -61,6 +61,8 @@ impl SnapshotDir {
                 fs::remove_file(file)?;
             }
         }
+        // The last process may have ended between a file's rename and this sync.
+        sync_dir(path)?;
         Ok(SnapshotDir {
             path: path.to_owned(),
             next: AtomicU64::new(0),
