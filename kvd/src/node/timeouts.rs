@@ -25,6 +25,9 @@ pub(super) fn raft_config(settings: &Values) -> Result<Config, StartError> {
         quorum_loss_probe_interval: Some(election_ms.saturating_mul(4)),
         // A restarted leader would campaign without a pre-vote, and could depose its successor.
         enable_leader_restore: Some(false),
+        // Damage to a follower's last flush can pass for a torn write. The leader would otherwise go on
+        // counting the truncated entries as that follower's, and never send them again.
+        allow_log_reversion: Some(true),
         max_payload_entries: 1024,
         purge_batch_size: 1024,
         // Raft acknowledges nothing while this queue is full, so a follower with a slow engine would

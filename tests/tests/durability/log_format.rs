@@ -116,3 +116,40 @@ fn a_lost_sector_of_the_last_flush_is_refused_unchanged_if_the_engine_has_its_wr
     assert!(node.log().contains("but the log ends at"), "{}", node.log());
     assert!(fs::read(&file).unwrap() == bytes);
 }
+
+#[test]
+fn a_follower_that_has_lost_its_last_flush_gets_it_again_in_the_same_term() {
+    let _shared = shared();
+    let temp = tempfile::tempdir().unwrap();
+    // A durable engine could have the write already, and the start would then refuse the log.
+    let mut nodes = ["node0", "node1"].map(|name| Node::new(temp.path(), name, "memory"));
+    join(&mut nodes);
+    let first = leader(&nodes);
+    nodes.swap(0, first);
+    let [leader, follower] = &mut nodes;
+    until("a chunk has marks", || {
+        have_marks(follower).last() == Some(&true)
+    });
+    let term = leader.info_number("raft_current_term");
+    let value = "x".repeat(3000);
+    // Of two members, both have a write that is acknowledged.
+    assert_eq!(leader.client().call(&["SET", "a", &value]), Reply::Ok);
+    follower.kill();
+    let file = chunks(follower).pop().unwrap();
+    let mut bytes = fs::read(&file).unwrap();
+    let is_value = |sector: &[u8]| *sector == [b'x'; 512];
+    let lost = 512 * bytes.chunks(512).position(is_value).unwrap();
+    bytes[lost..lost + 512].fill(0);
+    // The kill may have come after a later flush, which would prove the damage.
+    if let Some(later) = bytes[lost..].windows(4).position(|bytes| bytes == b"kvdF") {
+        bytes[lost + later..].fill(0);
+    }
+    fs::write(&file, &bytes).unwrap();
+
+    follower.start();
+    follower.await_log("an unfinished write at the end of the log was truncated");
+    leader.await_log("has lost an entry that it had acknowledged");
+    assert_equal_replicas(&nodes);
+    assert_eq!(nodes[1].client().call(&["GET", "a"]), Reply::bulk(value));
+    assert_eq!(nodes[0].info_number("raft_current_term"), term);
+}

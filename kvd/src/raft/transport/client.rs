@@ -23,6 +23,7 @@ use openraft::{OptionalSend, RPCTypes, RaftNetworkFactory, RaftNetworkV2};
 use tokio::sync::{oneshot, watch};
 use tokio::time::{Instant, sleep_until, timeout};
 
+use super::acknowledged::Acknowledged;
 use super::link::{CallError, Exchange, Link, Live, body_of, handshake};
 use super::message::{
     self, Message, entry_bytes, read_appended, read_transferred, read_vote_response,
@@ -103,6 +104,7 @@ impl Peers {
             control: self.links.get(ConnKind::Control, target, addr),
             append: Link::new(ctx.clone(), ConnKind::Append, target, addr.clone()),
             standing: self.standing.clone(),
+            acknowledged: Acknowledged::new(member.name.clone()),
             ctx,
         }
     }
@@ -143,6 +145,7 @@ pub struct PeerConn {
     control: Arc<Link>,
     append: Arc<Link>,
     standing: Arc<Standing>,
+    acknowledged: Acknowledged,
 }
 
 type RpcResult<T> = Result<T, RPCError<TypeConfig>>;
@@ -218,7 +221,11 @@ impl RaftNetworkV2<TypeConfig> for PeerConn {
         let body = self
             .control(Message::Append(rpc), RPCTypes::AppendEntries, limit)
             .await?;
-        read_appended(body, prev.as_ref(), last.as_ref()).map_err(malformed)
+        let result = read_appended(body, prev.as_ref(), last.as_ref()).map_err(malformed)?;
+        // A heartbeat names the last entry that the peer has acknowledged.
+        self.acknowledged.check(&Ok(prev));
+        self.acknowledged.check(&result);
+        Ok(result)
     }
 
     fn stream_append<'s, S>(
@@ -251,6 +258,11 @@ impl RaftNetworkV2<TypeConfig> for PeerConn {
         let answers = stream::unfold(pipeline, move |mut pipeline| async move {
             let answer = pipeline.next(appends_max, bytes_max).await?;
             Some((answer, pipeline))
+        });
+        let answers = answers.inspect(|answer| {
+            if let Ok(result) = answer {
+                self.acknowledged.check(result);
+            }
         });
         Box::pin(async move { Ok(Box::pin(answers) as BoxStream<'s, _>) })
     }

@@ -17,6 +17,7 @@
 //! is [`serve`]. Connecting and snapshot transfers run on the `io` runtime. Everything else runs
 //! where it is awaited, which is Raft's runtime except for this node's own requests.
 
+mod acknowledged;
 mod answers;
 mod auth;
 mod client;
