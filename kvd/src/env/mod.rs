@@ -35,7 +35,7 @@ pub(crate) use self::disk_probe::uncached_read_time;
 pub(crate) use self::lane::{Lane, NotingProgress, note_progress};
 pub(crate) use self::memory::{MemoryLimits, available_memory};
 pub use self::net::Tcp;
-pub(crate) use self::net::{is_local, is_own_source};
+pub(crate) use self::net::{discard_unsent_at_close, is_local, is_own_source};
 #[doc(hidden)]
 pub use self::resolver::Resolver;
 pub(crate) use self::tasks::scoped_rng;

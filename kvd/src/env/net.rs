@@ -130,6 +130,15 @@ pub(super) async fn connect_any(addresses: Vec<SocketAddr>) -> io::Result<(Strea
     }
 }
 
+/// Makes the close of a connection a reset, which discards the bytes that the peer has not received.
+/// The end of the process has the same effect.
+pub(crate) fn discard_unsent_at_close(stream: &dyn Io) -> io::Result<()> {
+    if let Some(socket) = stream.socket() {
+        sockopt::set_socket_linger(socket, Some(Duration::ZERO))?;
+    }
+    Ok(())
+}
+
 /// Whether this machine has the address: only its own can be bound.
 pub(crate) fn is_local(mut address: SocketAddr) -> bool {
     address.set_port(0);

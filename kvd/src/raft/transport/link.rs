@@ -3,6 +3,9 @@
 //! Callers share it, and responses are matched by request number. One task owns the socket. It
 //! records whether it began to write each request, so a failure distinguishes "not sent" from
 //! "lost".
+//!
+//! A connection that has ended delivers nothing more. Otherwise TCP would go on sending its requests
+//! for minutes, and a pop could take a job for a worker that has left long before.
 
 use std::collections::BTreeMap;
 use std::future::poll_fn;
@@ -372,6 +375,9 @@ pub(super) async fn handshake(
         Ok(Err(error)) => return Err(CallError::NotSent(format!("connecting: {error}"))),
         Err(_) => return Err(CallError::NotSent("connecting took too long".to_owned())),
     };
+    if let Err(error) = env::discard_unsent_at_close(&*stream) {
+        return Err(CallError::NotSent(format!("connecting: {error}")));
+    }
     match timeout(ctx.limits.handshake, dial(ctx, stream, kind, target)).await {
         Ok(Ok(connected)) => Ok(connected),
         Ok(Err(HandshakeError::Refused(refusal))) => Err(CallError::Refused(refusal)),

@@ -3,6 +3,7 @@
 mod chains;
 mod closed;
 mod jobs;
+mod links;
 mod pauses;
 pub(crate) mod stall;
 mod writes;
