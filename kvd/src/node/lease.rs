@@ -21,8 +21,9 @@
 //!   ended the leases of T for good before it sent the transfer, however late that arrives.
 //! - It hears from the leader of a later term. By step 4, every lease of T was over by that election.
 //!
-//! A virtual machine that is frozen together with all its clocks breaks step 3. After it resumes, it
-//! can serve stale reads for the rest of its lease. Writes never depend on a lease.
+//! A virtual machine that is frozen together with all its clocks breaks step 3. So can a suspension,
+//! which Linux may measure by a clock that counts whole seconds. After the leader resumes, it can serve
+//! stale reads for the rest of its lease. Writes never depend on a lease.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
