@@ -80,7 +80,6 @@ const PER_COMMAND: Table = &[
     ("kvd_commands_total", "calls", "Commands executed for this node's clients"),
     ("kvd_commands_failed_total", "failed_calls", "Executed commands that returned an error"),
     ("kvd_commands_rejected_total", "rejected_calls", "Commands refused before execution"),
-    ("kvd_command_seconds_total", "usec", "Time spent in commands"),
 ];
 
 /// Metric, item and help for each `queuestat_` field.
@@ -153,6 +152,7 @@ pub(super) async fn render(node: &Node, server: &RespServer) -> String {
     backup_age(&mut out, &info);
     throttle(&mut out, &info);
     labelled(&mut out, &info, PER_COMMAND, "cmdstat_", "cmd");
+    command_seconds(&mut out, &info, server);
     labelled(&mut out, &info, PER_DATABASE, "db", "db");
     labelled(&mut out, &info, PER_QUEUE, "queuestat_", "queue");
     shards(&mut out, &info);
@@ -186,6 +186,15 @@ impl Info<'_> {
             let mut items = value.split(',').filter_map(|pair| pair.split_once('='));
             Some((name, items.find(|(key, _)| *key == item)?.1.parse().ok()?))
         })
+    }
+}
+
+/// Unlike the `usec` of commandstats, this includes the waits.
+fn command_seconds(out: &mut Exposition, info: &Info<'_>, server: &RespServer) {
+    let family = out.family("kvd_command_seconds_total", "Time spent in commands");
+    for (name, _) in info.items("cmdstat_", "calls") {
+        let seconds = server.metrics().latency_sum_us(name) as f64 / 1e6;
+        family.number(&[("cmd", name)], seconds);
     }
 }
 
@@ -244,9 +253,8 @@ fn labelled(
 ) {
     for (name, item, help) in metrics {
         let family = out.family(name, help);
-        let divisor = if *item == "usec" { 1e6 } else { 1.0 };
         for (value, number) in info.items(prefix, item) {
-            family.number(&[(label, value)], number / divisor);
+            family.number(&[(label, value)], number);
         }
     }
 }

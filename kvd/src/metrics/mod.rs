@@ -1,5 +1,6 @@
 //! Client and command counters for INFO.
 
+pub(crate) mod command_times;
 pub(crate) mod health;
 #[doc(hidden)]
 pub mod shards;
@@ -18,6 +19,7 @@ use kvd_core::keyspace::Lookups;
 use kvd_core::lock::Locked as _;
 use tokio::time::{Duration, Instant};
 
+use self::command_times::nanos;
 use self::timing::{Histogram, Timing, percentile};
 
 /// Log lines that this process could not write.
@@ -31,7 +33,8 @@ pub fn count_dropped_log_line() {
 /// The statistics of one command.
 #[derive(Debug, Default)]
 struct CommandStat {
-    times: Timing,
+    latencies: Timing,
+    execution_ns: AtomicU64,
     rejected: AtomicU64,
     failed: AtomicU64,
 }
@@ -134,10 +137,26 @@ impl Default for Metrics {
 impl Metrics {
     /// Records calls of one command, how many of them failed, and how long each took.
     pub fn ran(&self, spec: &Spec, calls: usize, failed: usize, took: Duration) {
+        let execution_ns = nanos(took).saturating_mul(calls as u64);
+        self.record_calls(spec, calls, failed, took, execution_ns);
+    }
+
+    /// Records calls of one command that each had this `latency`, and the sum of their executions.
+    pub(crate) fn record_calls(
+        &self,
+        spec: &Spec,
+        calls: usize,
+        failed: usize,
+        latency: Duration,
+        execution_ns: u64,
+    ) {
         self.commands.fetch_add(calls as u64, Relaxed);
         if let Some(stat) = self.per_command.get(spec.name) {
-            stat.failed.fetch_add(failed as u64, Relaxed);
-            stat.times.note_all(calls as u64, took);
+            if failed > 0 {
+                stat.failed.fetch_add(failed as u64, Relaxed);
+            }
+            stat.execution_ns.fetch_add(execution_ns, Relaxed);
+            stat.latencies.note_all(calls as u64, latency);
         }
     }
 
@@ -217,7 +236,8 @@ impl Metrics {
         for spec in command::all() {
             let stat = &self.per_command[spec.name];
             let [rejected, failed] = [&stat.rejected, &stat.failed].map(|n| n.load(Relaxed));
-            let (calls, usec) = (stat.times.count(), stat.times.us());
+            let calls = stat.latencies.count();
+            let usec = stat.execution_ns.load(Relaxed) / 1000;
             if calls + rejected == 0 {
                 continue;
             }
@@ -238,11 +258,17 @@ impl Metrics {
         command::all()
             .filter(|spec| wanted(spec))
             .filter_map(|spec| {
-                let bounds = self.per_command[spec.name].times.bounds();
+                let bounds = self.per_command[spec.name].latencies.bounds();
                 let (_, calls) = *bounds.last()?;
                 Some((spec.name, calls, bounds))
             })
             .collect()
+    }
+
+    /// The sum of a command's latencies, in microseconds.
+    pub(crate) fn latency_sum_us(&self, name: &str) -> u64 {
+        let stat = self.per_command.get(name);
+        stat.map_or(0, |stat| stat.latencies.us())
     }
 
     /// The latencies of reads, writes and all other commands, with the name of each kind.
@@ -254,7 +280,7 @@ impl Metrics {
                 (false, true) => &mut read,
                 (false, false) => &mut other,
             };
-            kind.add(&self.per_command[spec.name].times);
+            kind.add(&self.per_command[spec.name].latencies);
         }
         [("read", read), ("write", write), ("other", other)]
     }
@@ -289,7 +315,8 @@ impl Metrics {
         }
         self.errors.locked().clear();
         for stat in self.per_command.values() {
-            stat.times.reset();
+            stat.latencies.reset();
+            stat.execution_ns.store(0, Relaxed);
             stat.rejected.store(0, Relaxed);
             stat.failed.store(0, Relaxed);
         }

@@ -25,7 +25,10 @@ impl Timing {
     pub fn note_all(&self, count: u64, took: Duration) {
         let us = took.as_micros() as u64;
         self.us.fetch_add(us.saturating_mul(count), Relaxed);
-        self.us_max.fetch_max(us, Relaxed);
+        // A load is much cheaper than the exchange.
+        if us > self.us_max() {
+            self.us_max.fetch_max(us, Relaxed);
+        }
         let bucket = us.max(1).next_power_of_two().trailing_zeros() as usize;
         self.buckets[bucket.min(BUCKETS - 1)].fetch_add(count, Relaxed);
     }

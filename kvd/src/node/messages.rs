@@ -13,6 +13,7 @@ use kvd_core::storage::Limits;
 
 use super::judge::report::Fitness;
 use super::types::JoinRequest;
+use crate::metrics::command_times::CommandTimes;
 use crate::metrics::status::Hang;
 use crate::raft::codec::{Malformed, Reader, put_list};
 use crate::raft::entry::Group;
@@ -104,9 +105,8 @@ pub(super) enum Chore {
 /// The response to a request.
 #[derive(Debug, Clone, PartialEq)]
 pub(super) enum Response {
-    /// The batches were applied by the entries at these indices, with these replies. Index 0 means
-    /// that a batch was not: it has an error for each command, or no reply if it must be sent alone.
-    Done(Vec<(u64, Vec<Reply>)>),
+    /// A result for each forwarded batch. Times need level 14.
+    Done(Vec<BatchResult>),
     /// The request had no effect and never will.
     Refused,
     /// The outcome is unknown.
@@ -139,6 +139,26 @@ pub(super) enum Response {
     Absent(Vec<NodeId>),
     /// The messages were delivered.
     Published,
+}
+
+/// What has become of a forwarded batch.
+#[derive(Debug, Clone, PartialEq)]
+pub(super) struct BatchResult {
+    /// The entry that has applied it. With 0, none has: there is an error for each command, or no reply
+    /// if it must be sent alone.
+    pub(super) index: u64,
+    pub(super) replies: Vec<Reply>,
+    pub(super) times: CommandTimes,
+}
+
+impl BatchResult {
+    pub(super) fn untimed(index: u64, replies: Vec<Reply>) -> Self {
+        BatchResult {
+            index,
+            replies,
+            times: CommandTimes::default(),
+        }
+    }
 }
 
 const FORWARD: u8 = 1;
@@ -192,6 +212,7 @@ const ABSENT_ARE: u8 = 11;
 const LIMITS_ARE: u8 = 12;
 const PUBLISHED: u8 = 13;
 const PROMISED: u8 = 14;
+const DONE_WITH_TIMES: u8 = 15;
 
 /// Writes a message's kind and the numbers that follow it.
 fn put(out: &mut Vec<u8>, kind: u8, numbers: &[u64]) {
@@ -406,11 +427,19 @@ impl Response {
     pub(super) fn encode(&self) -> Bytes {
         let mut out = Vec::new();
         match self {
-            Response::Done(groups) => {
-                out.push(DONE);
-                put_list(&mut out, groups, |out, (index, replies)| {
-                    out.extend_from_slice(&index.to_le_bytes());
-                    put_list(out, replies, put_reply);
+            Response::Done(results) => {
+                let has_times = results
+                    .iter()
+                    .any(|result| !result.times.as_nanos().is_empty());
+                out.push(if has_times { DONE_WITH_TIMES } else { DONE });
+                put_list(&mut out, results, |out, result| {
+                    out.extend_from_slice(&result.index.to_le_bytes());
+                    put_list(out, &result.replies, put_reply);
+                    if has_times {
+                        put_list(out, result.times.as_nanos(), |out, time| {
+                            out.extend_from_slice(&time.to_le_bytes())
+                        });
+                    }
                 });
             }
             Response::Refused => out.push(REFUSED),
@@ -458,8 +487,13 @@ impl Response {
     pub(super) fn decode(bytes: Bytes) -> Result<Self, Malformed> {
         let mut r = Reader::new(bytes);
         let response = match r.u8("response")? {
-            DONE => Response::Done(r.list("response", |r| {
-                Ok((r.u64("response")?, r.list("response", read_reply)?))
+            kind @ (DONE | DONE_WITH_TIMES) => Response::Done(r.list("response", |r| {
+                let mut result =
+                    BatchResult::untimed(r.u64("response")?, r.list("response", read_reply)?);
+                if kind == DONE_WITH_TIMES {
+                    result.times = r.list("response", |r| r.u64("response"))?.into();
+                }
+                Ok(result)
             })?),
             REFUSED => Response::Refused,
             UNKNOWN => Response::Unknown,

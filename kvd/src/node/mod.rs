@@ -159,7 +159,7 @@ impl Node {
     ///
     /// One error for every command of the batch; its prefix gives the outcome.
     pub async fn propose(&self, group: Group, early: Option<Early>) -> Result<Written, Reply> {
-        let AppliedBatch { index, outcome } = self.submit(group).await?;
+        let AppliedBatch { index, outcome, .. } = self.submit(group).await?;
         let replies = outcome.encode();
         if let Some(early) = early {
             early(&replies);

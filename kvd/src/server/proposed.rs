@@ -5,6 +5,7 @@ use kvd_core::command::slots::{is_misplaced, try_again};
 use kvd_core::resp::Reply;
 
 use super::host::internal;
+use crate::metrics::command_times::CommandTimes;
 use crate::node::{Node, Written};
 use crate::outcome::{self, Fate};
 use crate::push::ScriptReads;
@@ -20,6 +21,8 @@ pub enum Proposed {
         extent: Extent,
         /// One for each command that was executed.
         replies: Vec<Reply>,
+        /// Empty if the leader has not reported them.
+        times: CommandTimes,
         script_reads: ScriptReads,
     },
     /// The batch is in entry `index`, but apply executed none of its commands.
@@ -91,12 +94,18 @@ impl Proposed {
         F: Future<Output = Result<Written, Reply>>,
     {
         let shape = BatchShape::from(&group);
-        let decode = move |Written { replies, index }| AppliedBatch::decode(index, replies, shape);
+        let decode = move |Written { replies, index }| {
+            AppliedBatch::decode(index, replies, CommandTimes::default(), shape)
+        };
         propose(group).map(move |written| Self::new(written.map(decode), shape.commands))
     }
 
     fn new(applied: Result<AppliedBatch, Reply>, commands: usize) -> Self {
-        let AppliedBatch { index, outcome } = match applied {
+        let AppliedBatch {
+            index,
+            outcome,
+            times,
+        } = match applied {
             Ok(applied) => applied,
             Err(error) => return Proposed::Failed(error.into()),
         };
@@ -120,6 +129,7 @@ impl Proposed {
             index,
             extent,
             replies,
+            times,
             script_reads,
         }
     }
@@ -195,7 +205,15 @@ mod tests {
             has_watches: watches,
             is_divisible: false,
         };
-        Proposed::new(Ok(AppliedBatch::decode(index, replies, batch)), 1)
+        Proposed::new(
+            Ok(AppliedBatch::decode(
+                index,
+                replies,
+                CommandTimes::default(),
+                batch,
+            )),
+            1,
+        )
     }
 
     #[test]
@@ -204,6 +222,7 @@ mod tests {
             index: 7,
             extent: Extent::Whole,
             replies: vec![reply],
+            times: CommandTimes::default(),
             script_reads: ScriptReads::from_surplus((!have_read).then_some(&Reply::Null)),
         };
         let skipped = |reason| Proposed::Skipped { index: 7, reason };

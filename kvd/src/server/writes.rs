@@ -16,6 +16,7 @@ use super::proposed::{BatchError, Extent, Proposed};
 use super::request::Request;
 use super::session::{Arrival, Session, Watched};
 use crate::admission::WorkClass;
+use crate::metrics::command_times::CommandTimes;
 use crate::outcome;
 use crate::raft::apply::scripts::rehearsal::has_scripts;
 use crate::raft::entry::{Group, GroupBuilder, Rule};
@@ -85,13 +86,13 @@ pub(crate) struct Writer {
 }
 
 impl Writer {
-    /// Proposes requests as one step, and returns a reply for each.
+    /// Proposes requests as one step, and returns a reply and a time for each.
     pub(super) async fn propose_whole(
         &self,
         session: &mut Session,
         requests: &[Request],
         watched: &Watched,
-    ) -> Result<Vec<Reply>, BatchError> {
+    ) -> Result<(Vec<Reply>, CommandTimes), BatchError> {
         let logged = one_step(requests);
         let form = ProposalForm {
             division: Division::Forbidden,
@@ -100,17 +101,17 @@ impl Writer {
             waited: Duration::ZERO,
         };
         let proposed = self.propose(session, &logged, watched, form);
-        proposed.await.map(|(_, replies)| replies)
+        proposed.await.map(|(_, replies, times)| (replies, times))
     }
 
-    /// Returns the replies of the requests that were executed.
+    /// Returns the replies and the times of the requests that were executed.
     pub(super) async fn propose(
         &self,
         session: &mut Session,
         logged: &[LoggedRequest<'_>],
         watched: &Watched,
         form: ProposalForm,
-    ) -> Result<(Extent, Vec<Reply>), BatchError> {
+    ) -> Result<(Extent, Vec<Reply>, CommandTimes), BatchError> {
         let division = form.division;
         if session.entry.cancellation.is_cancelled() {
             return Err(BatchError::Overloaded);
@@ -139,15 +140,16 @@ impl Writer {
         let commands = group.len();
         let proposed = self.submit(session, group, division, form.remainder).await;
         session.record_write(proposed.index());
-        let (extent, mut replies) = match proposed {
+        let (extent, mut replies, mut times) = match proposed {
             Proposed::Executed {
                 extent,
                 replies,
+                times,
                 script_reads,
                 ..
             } => {
                 session.tracker.note_script_reads(&script_reads);
-                (extent, replies)
+                (extent, replies, times)
             }
             Proposed::Skipped { reason, .. } | Proposed::Failed(reason) => return Err(reason),
         };
@@ -155,8 +157,9 @@ impl Writer {
             let mut is_select =
                 (0..commands).map(|position| selects.binary_search(&position).is_ok());
             replies.retain(|_| is_select.next() == Some(false));
+            times.remove(|position| selects.binary_search(&position).is_ok());
         }
-        Ok((extent, replies))
+        Ok((extent, replies, times))
     }
 
     /// Proposes a blocking command that runs alone.

@@ -28,6 +28,7 @@ pub(crate) mod rewrites;
 pub(crate) mod script_readers;
 pub(crate) mod script_results;
 pub(crate) mod scripting;
+mod slow_log;
 pub(crate) mod slow_scripts;
 pub(crate) mod transactions;
 mod woken_workers;

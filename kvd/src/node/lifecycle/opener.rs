@@ -16,6 +16,7 @@ use crate::config::Values;
 use crate::data_dir::{Identity, Stage, open_tracked};
 use crate::env::disk_share;
 use crate::metrics::Metrics;
+use crate::metrics::command_times::CommandTimes;
 use crate::node::core::{Core, Leadership};
 use crate::node::error::StartError;
 use crate::node::membership::feature_level::storable;
@@ -229,8 +230,19 @@ struct Watcher {
 
 impl Observer for Watcher {
     fn applied(&self, origin: u64, sequence: u64, index: u64, replies: &[Reply]) {
+        self.applied_in(origin, sequence, index, replies, &CommandTimes::default());
+    }
+
+    fn applied_in(
+        &self,
+        origin: u64,
+        sequence: u64,
+        index: u64,
+        replies: &[Reply],
+        times: &CommandTimes,
+    ) {
         if origin == self.id {
-            self.origins.applied(sequence, index, replies);
+            self.origins.applied(sequence, index, replies, times);
         }
     }
 

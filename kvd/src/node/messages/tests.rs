@@ -82,10 +82,11 @@ fn responses_survive_the_round_trip() {
     ];
     for response in [
         Response::Done(vec![
-            (9, replies),
-            (10, vec![Reply::NullArray]),
-            (11, vec![]),
+            BatchResult::untimed(9, replies),
+            BatchResult::untimed(10, vec![Reply::NullArray]),
+            BatchResult::untimed(11, vec![]),
         ]),
+        Response::Done(vec![BatchResult::untimed(0, vec![]), timed_result()]),
         Response::Refused,
         Response::Unknown,
         Response::Stands,
@@ -116,6 +117,21 @@ fn responses_survive_the_round_trip() {
     }
 }
 
+fn timed_result() -> BatchResult {
+    BatchResult {
+        index: 9,
+        replies: vec![Reply::Ok, Reply::bulk("v")],
+        times: vec![700, u64::MAX].into(),
+    }
+}
+
+#[test]
+fn results_without_times_keep_their_released_form() {
+    let response = Response::Done(vec![BatchResult::untimed(9, vec![Reply::Ok])]);
+    let released = [1, 1, 0, 0, 0, 9, 0, 0, 0, 0, 0, 0, 0, 1, 0, 0, 0, 0];
+    assert_eq!(response.encode()[..], released);
+}
+
 #[test]
 fn truncated_messages_are_refused() {
     let request = Request::Join(JoinRequest {
@@ -124,7 +140,7 @@ fn truncated_messages_are_refused() {
         voter: true,
     })
     .encode();
-    let response = Response::Done(vec![(9, vec![Reply::Ok, Reply::bulk("v")])]).encode();
+    let response = Response::Done(vec![timed_result()]).encode();
     for len in 0..request.len() {
         assert!(Request::decode(request.slice(..len)).is_err());
     }

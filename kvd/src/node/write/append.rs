@@ -109,6 +109,7 @@ impl Appender {
             command_limit: self.core.admission.command_limit().at_level(stamp.level),
         };
         let mut messages = Vec::new();
+        let mut rehearsal_times = None;
         let mut result = None;
         if scripted {
             let (prepared, took) = self
@@ -117,6 +118,7 @@ impl Appender {
                 .await?;
             groups = prepared.groups;
             messages = prepared.messages;
+            rehearsal_times = Some(prepared.times);
             if !(is_early && planted!("stale_scripts")) {
                 groups.push(prepared.guard);
             }
@@ -185,7 +187,9 @@ impl Appender {
                 Ok((_, EntryOutcome::Void)) => this.queue.push_back_to_front(jobs),
                 Ok((index, EntryOutcome::Applied(batches))) => {
                     this.publisher.publish_all(messages);
-                    this.queue.settle_entry(index, jobs, batches, long);
+                    let times = rehearsal_times
+                        .unwrap_or_else(|| this.core.machine.take_command_times(index));
+                    this.queue.settle_entry(index, jobs, batches, times, long);
                 }
                 Err(ClientWriteError::ForwardToLeader(_)) => this.queue.try_again(jobs),
                 Err(_) if planted!("sent_again") => this.queue.try_again(jobs),

@@ -23,9 +23,9 @@ use super::queue::JobQueue;
 use super::withdrawal::watch_forwarded;
 use crate::admission::Admission;
 use crate::env::{self, BoxFuture, Watched as _};
+use crate::metrics::command_times::CommandTimes;
 use crate::node::core::{AskError, Core, Leadership};
-use crate::node::messages::{Request, Response};
-use crate::node::types::Written;
+use crate::node::messages::{BatchResult, Request, Response};
 use crate::outcome;
 use crate::raft::apply::entries::outcome::AppliedBatch;
 use crate::raft::entry::Group;
@@ -50,7 +50,7 @@ struct Sent {
 
 /// This node's forwarded batches, by sequence number. The state machine completes them.
 pub(in crate::node) struct Origins {
-    waiting: Mutex<HashMap<u64, oneshot::Sender<Written>>>,
+    waiting: Mutex<HashMap<u64, oneshot::Sender<BatchResult>>>,
     sequence: AtomicU64,
 }
 
@@ -64,18 +64,25 @@ impl Origins {
     }
 
     /// Completes a forwarded batch that this node has applied from its own log.
-    pub(in crate::node) fn applied(&self, sequence: u64, index: u64, replies: &[Reply]) {
+    pub(in crate::node) fn applied(
+        &self,
+        sequence: u64,
+        index: u64,
+        replies: &[Reply],
+        times: &CommandTimes,
+    ) {
         let waiter = self.waiting.locked().remove(&sequence);
         if let Some(waiter) = waiter {
-            drop(waiter.send(Written {
-                replies: replies.to_vec(),
+            drop(waiter.send(BatchResult {
                 index,
+                replies: replies.to_vec(),
+                times: times.clone(),
             }));
         }
     }
 
     /// Returns the next sequence number, and the receiver of its batch's replies.
-    fn register(&self) -> (u64, oneshot::Receiver<Written>) {
+    fn register(&self) -> (u64, oneshot::Receiver<BatchResult>) {
         let sequence = self.sequence.fetch_add(1, Ordering::Relaxed);
         let (sender, receiver) = oneshot::channel();
         self.waiting.locked().insert(sequence, sender);
@@ -193,7 +200,7 @@ impl Forwarder {
         self: Arc<Self>,
         sent: Sent,
         job: Job,
-        mut applied: oneshot::Receiver<Written>,
+        mut applied: oneshot::Receiver<BatchResult>,
         response: oneshot::Receiver<Outcome>,
     ) {
         let mut progress = self.core.machine.progress();
@@ -211,9 +218,7 @@ impl Forwarder {
             }
             outcome
         };
-        let done = |Written { replies, index }| {
-            Outcome::Done(AppliedBatch::decode(index, replies, &job.group))
-        };
+        let done = |result| job.applied_here(result);
         let outcome = tokio::select! {
             biased;
             written = &mut applied => written.map_or(Outcome::Unknown, done),
@@ -282,9 +287,17 @@ fn outcomes(request: &Request, answer: Result<Response, AskError>) -> Vec<Outcom
         Ok(Response::Done(written)) if written.len() == groups.len() => written
             .into_iter()
             .zip(groups)
-            .map(|((index, mut replies), group)| match index {
-                0 => replies.pop().map_or(Outcome::SendAlone, Outcome::Rejected),
-                _ => Outcome::Done(AppliedBatch::decode(index, replies, group)),
+            .map(|(mut result, group)| match result.index {
+                0 => result
+                    .replies
+                    .pop()
+                    .map_or(Outcome::SendAlone, Outcome::Rejected),
+                _ => Outcome::Done(AppliedBatch::decode(
+                    result.index,
+                    result.replies,
+                    result.times,
+                    group,
+                )),
             })
             .collect(),
         Ok(Response::Refused) | Err(AskError::NotSent) => all(|| Outcome::Refused),

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use derive_new::new;
-use kvd_core::level::{CHECKED_FORWARD_LEVEL, STEPS_LEVEL};
+use kvd_core::level::{CHECKED_FORWARD_LEVEL, STEP_DETAILS_LEVEL, STEPS_LEVEL};
 use kvd_core::resp::Reply;
 use tokio::time::Instant;
 
@@ -16,7 +16,7 @@ use super::job::{Job, Outcome};
 use super::queue::JobQueue;
 use super::withdrawal::ForwardedAttempts;
 use crate::node::core::Core;
-use crate::node::messages::Response;
+use crate::node::messages::{BatchResult, Response};
 use crate::node::peer::publish::Publisher;
 use crate::raft::NodeId;
 use crate::raft::apply::fetch::starts_with_blocking;
@@ -65,13 +65,22 @@ impl ForwardedBatches {
         let _registered = self.attempts.register(&jobs);
         self.queue.push_all(jobs);
         let mut written = Vec::with_capacity(waits.len());
+        let sends_times = self.core.feature_level() >= STEP_DETAILS_LEVEL;
         let (mut refused, mut unknown) = (false, false);
         // On the wire, index 0 marks a batch that is not in the log; see `forward::outcomes`.
         for (wait, commands) in waits {
             match wait.await {
-                Ok(Outcome::Done(batch)) => written.push((batch.index, batch.outcome.encode())),
-                Ok(Outcome::Rejected(error)) => written.push((0, vec![error; commands])),
-                Ok(Outcome::SendAlone) => written.push((0, Vec::new())),
+                Ok(Outcome::Done(batch)) => {
+                    let mut result = BatchResult::untimed(batch.index, batch.outcome.encode());
+                    if sends_times {
+                        result.times = batch.times;
+                    }
+                    written.push(result);
+                }
+                Ok(Outcome::Rejected(error)) => {
+                    written.push(BatchResult::untimed(0, vec![error; commands]))
+                }
+                Ok(Outcome::SendAlone) => written.push(BatchResult::untimed(0, Vec::new())),
                 Ok(Outcome::Refused) => refused = true,
                 Ok(Outcome::Unknown | Outcome::TimedOut) | Err(_) => unknown = true,
             }

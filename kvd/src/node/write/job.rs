@@ -8,6 +8,8 @@ use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 use crate::admission::{Ticket, WorkClass};
+use crate::metrics::command_times::CommandTimes;
+use crate::node::messages::BatchResult;
 use crate::raft::apply::costs::BatchKind;
 use crate::raft::apply::entries::outcome::AppliedBatch;
 use crate::raft::apply::scripts::rehearsal::has_scripts;
@@ -92,6 +94,22 @@ impl Job {
         let senders = self.group.senders().iter();
         let of_senders = senders.filter_map(|sender| sender.grant);
         self.grant.into_iter().chain(of_senders)
+    }
+
+    /// The outcome of a forwarded batch that this node has applied from its own log.
+    pub(super) fn applied_here(&self, result: BatchResult) -> Outcome {
+        // Only the leader has run the scripts.
+        let times = if self.has_scripts {
+            CommandTimes::default()
+        } else {
+            result.times
+        };
+        Outcome::Done(AppliedBatch::decode(
+            result.index,
+            result.replies,
+            times,
+            &self.group,
+        ))
     }
 
     pub(super) fn finish(self, outcome: Outcome) {

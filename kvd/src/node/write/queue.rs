@@ -24,6 +24,7 @@ use super::schedule::QueueSummary;
 use super::{ENTRY_BYTES_MAX, ENTRY_COMMANDS_MAX, RETRY_AFTER};
 use crate::admission::limits::{HIGH_DELAY, LARGE_BYTES, LONG_WRITE_TIME, LONG_WRITES_IN_FLIGHT};
 use crate::admission::{Admission, WaitQueue, WorkClass};
+use crate::metrics::command_times::CommandTimes;
 use crate::node::core::Core;
 use crate::outcome;
 use crate::raft::NodeId;
@@ -285,12 +286,15 @@ impl JobQueue {
         index: u64,
         jobs: Vec<Job>,
         batches: Vec<Vec<Reply>>,
+        times: Vec<CommandTimes>,
         long: Option<LongEntry>,
     ) {
         let mut fitted = 0;
         let mut deferred = Vec::new();
+        let mut times = times.into_iter();
         for (mut job, replies) in jobs.into_iter().zip(batches) {
-            let applied = AppliedBatch::decode(index, replies, &job.group);
+            let times = times.next().unwrap_or_default();
+            let applied = AppliedBatch::decode(index, replies, times, &job.group);
             if !matches!(applied.outcome, BatchOutcome::Deferred) {
                 fitted += usize::from(job.group.is_heavy);
                 job.finish(Outcome::Done(applied));

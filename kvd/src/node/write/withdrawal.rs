@@ -24,11 +24,9 @@ use super::job::{Job, Outcome};
 use crate::admission::Cancellation;
 use crate::admission::limits::WAKE_INTERVAL;
 use crate::node::core::Core;
-use crate::node::messages::{Request, Response};
-use crate::node::types::Written;
+use crate::node::messages::{BatchResult, Request, Response};
 use crate::outcome;
 use crate::raft::NodeId;
-use crate::raft::apply::entries::outcome::AppliedBatch;
 
 /// The most reports on writes that one request has in flight.
 const REPORTS_MAX: usize = 32;
@@ -97,7 +95,7 @@ pub(super) async fn watch_forwarded(
     core: &Core,
     leader: &Leader,
     jobs: &mut [Job],
-    applied: &mut [oneshot::Receiver<Written>],
+    applied: &mut [oneshot::Receiver<BatchResult>],
 ) -> Infallible {
     let attempts = FuturesUnordered::new();
     let mut writes = Vec::new();
@@ -116,7 +114,7 @@ async fn watch_attempt(
     core: &Core,
     leader: &Leader,
     job: &mut Job,
-    applied: &mut oneshot::Receiver<Written>,
+    applied: &mut oneshot::Receiver<BatchResult>,
 ) {
     let written = tokio::select! {
         biased;
@@ -125,9 +123,8 @@ async fn watch_attempt(
     };
     // A receiver must not be polled after its end.
     (_, *applied) = oneshot::channel();
-    if let Ok(Written { replies, index }) = written {
-        let batch = AppliedBatch::decode(index, replies, &job.group);
-        finish_early(job, Outcome::Done(batch));
+    if let Ok(result) = written {
+        finish_early(job, job.applied_here(result));
     }
 }
 

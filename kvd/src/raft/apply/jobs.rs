@@ -130,17 +130,19 @@ fn apply(
                 observer.looked_up(None, *lookups);
             }
         }
-        for ((origin, sequence), replies) in outcome.origins.iter().zip(&outcome.applied.groups) {
+        let results = outcome.applied.groups.iter().zip(&outcome.times);
+        for ((origin, sequence), (replies, times)) in outcome.origins.iter().zip(results) {
             if *origin != 0 {
-                observer.applied(*origin, *sequence, entry.log_id.index, replies);
+                observer.applied_in(*origin, *sequence, entry.log_id.index, replies, times);
             }
         }
     }
     // Publish the changes before acknowledging them.
     shared.publish(executor, None);
     crash_point!("apply_visible");
-    for ((_, responder), outcome) in batch.drain(..outcomes.len()).zip(outcomes) {
+    for ((entry, responder), outcome) in batch.drain(..outcomes.len()).zip(outcomes) {
         if let Some(responder) = responder {
+            *shared.answered_times.locked() = (entry.log_id.index, outcome.times);
             responder.send(outcome.applied);
         }
     }

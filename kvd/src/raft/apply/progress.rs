@@ -16,6 +16,7 @@ use super::entries::digests::Digests;
 use super::entries::executor::Executor;
 use super::position::Position;
 use crate::env::Watched as _;
+use crate::metrics::command_times::CommandTimes;
 use crate::raft::large::LargeChanges;
 use crate::routing::Routing;
 
@@ -46,6 +47,19 @@ pub trait Observer: Send + Sync {
     /// A command batch from `origin` was applied.
     fn applied(&self, origin: u64, sequence: u64, index: u64, replies: &[Reply]);
 
+    /// As [`applied`](Self::applied), with the times that the commands took on this node.
+    #[doc(hidden)]
+    fn applied_in(
+        &self,
+        origin: u64,
+        sequence: u64,
+        index: u64,
+        replies: &[Reply],
+        _times: &CommandTimes,
+    ) {
+        self.applied(origin, sequence, index, replies);
+    }
+
     /// The reads of a command batch have looked keys up. `origin` is `None` if this node has appended
     /// the batch for a client of its own.
     #[doc(hidden)]
@@ -65,6 +79,9 @@ pub(super) struct WorkerState {
     pub(super) expiry_floor: Mutex<(u64, ExpiryFloor)>,
     pub(super) large_changes: Mutex<Option<LargeChanges>>,
     pub(super) digests: Digests,
+    /// The index of the entry whose responder is being called, and the times of its batches. The
+    /// released `Applied` has no place for them.
+    pub(super) answered_times: Mutex<(u64, Vec<CommandTimes>)>,
     /// Snapshots installed since startup.
     pub(super) installations: AtomicU64,
     /// Expired keys removed since startup.

@@ -33,6 +33,7 @@ use super::progress::WorkerState;
 pub use super::progress::{ApplyProgress as Progress, Observer};
 use super::scripts::precomputed::Precomputed;
 use crate::env::{self, BoxFuture, Env, Watched as _, Worker, Workers};
+use crate::metrics::command_times::CommandTimes;
 use crate::metrics::status::ColdReplay;
 use crate::raft::entry::Group;
 use crate::raft::log::{Hold, LogStore};
@@ -111,6 +112,7 @@ impl StateMachine {
             expiry_floor: Mutex::default(),
             large_changes: Mutex::default(),
             digests: Digests::default(),
+            answered_times: Mutex::default(),
             installations: AtomicU64::new(0),
             expired: AtomicU64::new(0),
             garbage: AtomicU64::new(0),
@@ -244,6 +246,12 @@ impl StateMachine {
     /// The results of this node's entries with scripts that are not applied yet.
     pub(crate) fn precomputed(&self) -> &Precomputed {
         &self.inner.precomputed
+    }
+
+    /// The times of the batches of entry `index`. Only its responder can take them.
+    pub(crate) fn take_command_times(&self, index: u64) -> Vec<CommandTimes> {
+        let (answered, times) = std::mem::take(&mut *self.inner.shared.answered_times.locked());
+        if answered == index { times } else { Vec::new() }
     }
 
     /// The applied position.

@@ -58,7 +58,7 @@ impl WaiterAttempt {
             let _ = timeout(RETRY_AFTER, self.waiter.withdrawal.cancelled()).await;
             return RoundEnd::Delayed;
         }
-        let Served::Reply(reply, index) = Served::from(proposed) else {
+        let Served::Reply(reply, logged) = Served::from(proposed) else {
             return RoundEnd::LeftSome;
         };
         if came_too_late(&reply) {
@@ -70,7 +70,7 @@ impl WaiterAttempt {
             .destination()
             .is_some_and(|key| self.blocked.awaited().signal([(self.waiter.db, key)]));
         let has_left_some = reply.is_error() || command.is_once() || feeds_waiter;
-        self.served = Some(Served::Reply(reply, index));
+        self.served = Some(Served::Reply(reply, logged));
         RoundEnd::left_if(has_left_some)
     }
 }

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::SeqCst;
+use std::time::Duration;
 
 use bytes::Bytes;
 use derive_new::new;
@@ -41,12 +42,20 @@ pub(crate) struct Waiter {
 /// How a blocking command's attempt or wait has ended.
 #[derive(Clone)]
 pub(crate) enum Served {
-    /// The reply, with the log index of the attempt that gave it.
-    Reply(Reply, Option<u64>),
+    /// The reply, with the attempt that gave it.
+    Reply(Reply, Option<LoggedAttempt>),
     /// See [`BatchError::Misplaced`].
     Misplaced,
     /// An XREAD has a long reply, so this request executes as an ordinary read.
     Read(Vec<Bytes>),
+}
+
+/// An attempt that is in the log.
+#[derive(Clone, Copy)]
+pub(crate) struct LoggedAttempt {
+    pub(crate) index: u64,
+    /// `None` if the leader has not reported it.
+    pub(crate) execution: Option<Duration>,
 }
 
 impl Served {
@@ -73,9 +82,15 @@ impl From<BatchError> for Served {
 /// For a batch of one command.
 impl From<Proposed> for Served {
     fn from(proposed: Proposed) -> Self {
-        let index = proposed.index();
+        let execution = match &proposed {
+            Proposed::Executed { times, .. } => times.total(),
+            Proposed::Skipped { .. } | Proposed::Failed(_) => None,
+        };
+        let attempt = proposed
+            .index()
+            .map(|index| LoggedAttempt { index, execution });
         let reply = proposed.into_single();
-        reply.map_or_else(Served::from, |reply| Served::Reply(reply, index))
+        reply.map_or_else(Served::from, |reply| Served::Reply(reply, attempt))
     }
 }
 

@@ -74,9 +74,8 @@ async fn read_as(
     match reader
         .read_together(session, requests, Watched::new(), &claim)
         .await
-        .1
     {
-        Ok(mut replies) => replies.pop().unwrap_or_else(internal),
+        Ok((mut replies, _)) => replies.pop().unwrap_or_else(internal),
         Err(error) => error.into_reply(),
     }
 }

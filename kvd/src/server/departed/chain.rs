@@ -21,6 +21,7 @@ use super::older_levels::SharedFields;
 use super::{HeldWrite, Turn};
 use crate::admission::limits::BATCH_BYTES_MAX;
 use crate::admission::{Cancellation, Ticket, WorkClass};
+use crate::metrics::command_times::CommandTimes;
 use crate::push::ScriptReads;
 use crate::raft::entry::{Group, GroupBuilder, Rule};
 use crate::raft::steps::{StepMark, StepMarksBuilder};
@@ -159,8 +160,9 @@ impl Chain {
                 index,
                 extent,
                 replies,
+                times,
                 ..
-            } => self.answer(index, extent, replies),
+            } => self.answer(index, extent, replies, &times),
             Proposed::Failed(BatchError::Other(error)) => {
                 self.fail(|| BatchError::Other(error.clone()))
             }
@@ -204,7 +206,14 @@ impl Chain {
     }
 
     /// Returns the writes behind the cut.
-    fn answer(self, index: u64, extent: Extent, replies: Vec<Reply>) -> Vec<HeldWrite> {
+    fn answer(
+        self,
+        index: u64,
+        extent: Extent,
+        replies: Vec<Reply>,
+        times: &CommandTimes,
+    ) -> Vec<HeldWrite> {
+        let executed = replies.len();
         let mut replies = replies.into_iter();
         let mut cut = Some(extent);
         let mut unexecuted = Vec::new();
@@ -217,6 +226,7 @@ impl Chain {
                 replies.next();
             }
             let len = write.batch.group.len();
+            let first = executed - replies.len();
             let own: Vec<_> = replies.by_ref().take(len).collect();
             let extent = if own.len() == len || cut == Some(Extent::Whole) {
                 Some(Extent::Whole)
@@ -229,6 +239,7 @@ impl Chain {
                 Some(extent) => drop(write.turn.send(Turn::Ended(Proposed::Executed {
                     index,
                     extent,
+                    times: times.slice(first..first + own.len()),
                     replies: own,
                     script_reads: ScriptReads::from_surplus(None),
                 }))),

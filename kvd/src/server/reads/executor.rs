@@ -16,6 +16,7 @@ use tokio::time::Instant;
 use super::claim::Reservation;
 use super::failed;
 use crate::access::{Access, Caller};
+use crate::metrics::command_times::{CommandTimer, CommandTimes};
 use crate::node::Reading;
 use crate::push::ScriptReads;
 use crate::scripting::{self, ScriptContext, Scripts};
@@ -39,6 +40,7 @@ pub(super) struct Seen {
     pub(super) cursors: Vec<NewCursor>,
     pub(super) missed: Vec<(Db, Bytes)>,
     pub(super) replies: Vec<HeldReply>,
+    pub(super) times: CommandTimes,
     pub(super) lookups: Lookups,
     pub(super) met_due: bool,
 }
@@ -104,7 +106,14 @@ impl ReadExecutor {
         }
         let mut collector = Collector::new(&self.replies, Some(reading), protocol, how.may_block);
         let (mut transaction_bytes, mut slow_began) = (0, None);
+        let mut timer = CommandTimer::start(requests.len());
+        if reading.fetcher.is_some() {
+            // Any read may wait for the disk.
+            timer.time_each();
+        }
         for (n, request) in requests.iter().enumerate() {
+            timer.begin(std::ptr::from_ref(request.spec));
+            let bytes_before = transaction_bytes + collector.bytes();
             let view = if request.spec.is_query() || request.spec.has(Flags::INTERPRETED) {
                 slow_began.get_or_insert_with(Instant::now);
                 reading.among_databases(request.db)
@@ -145,6 +154,9 @@ impl ReadExecutor {
                 }
                 Err(_) => break,
             };
+            let reply_bytes = transaction_bytes + collector.bytes() - bytes_before;
+            // The reply of a cheap read bounds its work.
+            timer.charge((!request.is_costly_read()).then_some(reply_bytes as u64));
             seen.replies.push(held);
             seen.lookups.hits += view.lookups().hits;
             seen.lookups.misses += view.lookups().misses;
@@ -159,6 +171,7 @@ impl ReadExecutor {
                 break;
             }
         }
+        (seen.times, _) = timer.finish(seen.replies.len());
         Ok(seen)
     }
 

@@ -37,6 +37,7 @@ use crate::admission::{Ticket, WorkClass};
 use crate::config::Consistency;
 use crate::env::{self, Env};
 use crate::metrics::Metrics;
+use crate::metrics::command_times::CommandTimes;
 use crate::raft::entry::{GroupBuilder, Rule};
 
 /// How often a query looks whether its index has been filled.
@@ -132,18 +133,15 @@ impl Reader {
         requests: Vec<Request>,
         watched: Watched,
         claim: &Claim,
-    ) -> (Vec<Request>, Result<Vec<Reply>, BatchError>) {
+    ) -> Result<(Vec<Reply>, CommandTimes), BatchError> {
         let built = |held| match held {
             HeldReply::Built(reply, _) => reply,
             HeldReply::Encoded(_) => unreachable!("a transaction has no collector"),
         };
-        let (requests, replies) = self
+        let (held, times) = self
             .read(session, requests, watched, Mode::Transaction, claim)
-            .await;
-        (
-            requests,
-            replies.map(|held| held.into_iter().map(built).collect()),
-        )
+            .await?;
+        Ok((held.into_iter().map(built).collect(), times))
     }
 
     /// Executes the first reads of a pipeline. Their replies have the shape of the protocol.
@@ -152,7 +150,7 @@ impl Reader {
         session: &mut Session,
         requests: Vec<Request>,
         needs_worker: bool,
-    ) -> (Vec<Request>, Result<Vec<HeldReply>, BatchError>) {
+    ) -> Result<(Vec<HeldReply>, CommandTimes), BatchError> {
         let claim = self.claim(session, &requests);
         self.read(
             session,
@@ -164,7 +162,7 @@ impl Reader {
         .await
     }
 
-    /// Executes reads on one view. Returns the requests and their replies.
+    /// Executes reads on one view. Returns a reply and a time for each that it has executed.
     async fn read(
         &self,
         session: &mut Session,
@@ -172,7 +170,7 @@ impl Reader {
         mut watched: Watched,
         mode: Mode,
         claim: &Claim,
-    ) -> (Vec<Request>, Result<Vec<HeldReply>, BatchError>) {
+    ) -> Result<(Vec<HeldReply>, CommandTimes), BatchError> {
         let together = mode == Mode::Transaction;
         // A local read in a transaction must not weaken the consistency of the others.
         let mut specs = requests.iter().map(|request| request.spec);
@@ -199,7 +197,7 @@ impl Reader {
             ..claim.ticket().clone()
         };
         loop {
-            let (reading, permit) = match self
+            let (reading, permit) = self
                 .views
                 .checked(
                     session,
@@ -207,11 +205,7 @@ impl Reader {
                     &requests,
                     (!cheap).then_some(ticket),
                 )
-                .await
-            {
-                Ok(checked) => checked,
-                Err(error) => return (requests, Err(error)),
-            };
+                .await?;
             let mut _fetched = Vec::new();
             if let Some(fetcher) = &reading.fetcher
                 && !cheap
@@ -280,8 +274,8 @@ impl Reader {
                     self.memory_waits.fetch_add(1, Relaxed);
                     match Box::pin(claim.wait()).await {
                         Ok(()) => cheap = false,
-                        Err(error) if together => return (requests, Err(error.into())),
-                        Err(error) => return (requests, Ok(vec![error.into()])),
+                        Err(error) if together => return Err(error.into()),
+                        Err(error) => return Ok((vec![error.into()], vec![0].into())),
                     }
                 }
                 Ok(seen) if seen.obstacle == Some(Obstacle::NeedsLog) => {
@@ -290,21 +284,20 @@ impl Reader {
                     let logged = &requests[..count];
                     let has_level = self.host.ensure(Condition::Level("eval_ro", CACHING_LEVEL));
                     if Box::pin(has_level).await.is_err() {
-                        let replies =
-                            Box::pin(self.writer.propose_whole(session, logged, &watched)).await;
+                        let (replies, times) =
+                            Box::pin(self.writer.propose_whole(session, logged, &watched)).await?;
                         let held = |(request, reply): (&Request, Reply)| match mode {
                             Mode::Transaction => reply.into(),
                             Mode::Pipeline { .. } => {
                                 request.shaped(reply, session.protocol()).into()
                             }
                         };
-                        let replies = replies.map(|all| logged.iter().zip(all).map(held).collect());
-                        return (requests, replies);
+                        return Ok((logged.iter().zip(replies).map(held).collect(), times));
                     }
                     Box::pin(self.cache_scripts(session, logged)).await;
                     has_cached = true;
                 }
-                Ok(seen) if seen.aborted => return (requests, Err(BatchError::Aborted)),
+                Ok(seen) if seen.aborted => return Err(BatchError::Aborted),
                 Ok(seen) => {
                     session.tracker.note_script_reads(&seen.script_reads);
                     for cursor in seen.cursors {
@@ -323,9 +316,9 @@ impl Reader {
                                 .map_or(reply, HeldReply::from)
                         })
                         .collect();
-                    return (requests, Ok(replies));
+                    return Ok((replies, seen.times));
                 }
-                Err(error) => return (requests, Err(self.host.read_failed(&error).into())),
+                Err(error) => return Err(self.host.read_failed(&error).into()),
             }
         }
     }

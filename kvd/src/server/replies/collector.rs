@@ -45,6 +45,11 @@ pub(in crate::server) struct Collector<'a> {
 }
 
 impl<'a> Collector<'a> {
+    /// The size of the replies so far.
+    pub(in crate::server) fn bytes(&self) -> usize {
+        self.bytes
+    }
+
     /// Whether to send the replies before the next read, so that a pipeline needs no spool.
     pub(in crate::server) fn is_full(&self) -> bool {
         self.bytes >= OWN_REPLY_BYTES / 2 && self.bytes >= self.store.room().min(BATCH_BYTES_MAX)

@@ -1,6 +1,7 @@
 //! Reports executed commands to the metrics, the slow log and MONITOR clients.
 
 mod slow_log;
+mod took;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,11 +11,13 @@ use kvd_core::command::{self, Flags};
 use tokio::sync::broadcast;
 
 use self::slow_log::{SlowLog, Spikes};
+pub(crate) use self::took::Took;
 use super::host::Host;
 use super::request::Request;
 use super::session::Session;
 use crate::env::Clock;
 use crate::metrics::Metrics;
+use crate::metrics::command_times::nanos;
 
 #[derive(new)]
 pub(crate) struct Stats {
@@ -28,14 +31,17 @@ pub(crate) struct Stats {
 }
 
 impl Stats {
-    /// Records requests that each took `took`, with whether they have failed.
+    /// Records requests that each had this `latency`, with whether they have failed. `execution_ns` has
+    /// the own time of each.
     pub(crate) fn count<'r>(
         &self,
         session: &Session,
         requests: impl Iterator<Item = (&'r Request, bool)> + Clone,
-        took: Duration,
+        execution_ns: &[u64],
+        latency: Duration,
     ) {
         let mut rest = requests.clone().peekable();
+        let mut counted = 0;
         while let Some((first, has_failed)) = rest.next() {
             let mut calls = 1;
             let mut failures = usize::from(has_failed);
@@ -45,9 +51,27 @@ impl Stats {
                 calls += 1;
                 failures += usize::from(has_failed);
             }
-            self.metrics.ran(first.spec, calls, failures, took);
+            let own = execution_ns[counted..counted + calls].iter();
+            let sum_ns = own.copied().fold(0, u64::saturating_add);
+            counted += calls;
+            self.metrics
+                .record_calls(first.spec, calls, failures, latency, sum_ns);
         }
-        self.record_slow(session, requests.map(|(request, _)| request), took);
+        let settings = session.settings();
+        let requests = requests.map(|(request, _)| request);
+        let threshold = settings.latency_monitor_threshold;
+        if !threshold.is_zero() && latency >= threshold {
+            self.record_spikes(requests.clone(), latency);
+        }
+        if let Some(limit_ns) = settings.slowlog_log_slower_than.map(nanos)
+            && execution_ns.iter().any(|time| *time >= limit_ns)
+        {
+            for (request, time) in requests.zip(execution_ns) {
+                if *time >= limit_ns && !request.spec.has(Flags::SKIP_SLOWLOG) {
+                    self.record_slow(session, request, Duration::from_nanos(*time));
+                }
+            }
+        }
     }
 
     pub(crate) fn count_one(
@@ -55,48 +79,34 @@ impl Stats {
         session: &Session,
         request: &Request,
         has_failed: bool,
-        took: Duration,
+        took: Took,
     ) {
-        self.count(session, std::iter::once((request, has_failed)), took);
+        let requests = std::iter::once((request, has_failed));
+        self.count(session, requests, &[nanos(took.execution)], took.latency);
     }
 
-    /// Adds requests to the slow log and the latency history if `took` reaches their thresholds.
-    fn record_slow<'r>(
-        &self,
-        session: &Session,
-        requests: impl Iterator<Item = &'r Request>,
-        took: Duration,
-    ) {
-        let settings = session.settings();
-        let slow = settings
-            .slowlog_log_slower_than
-            .is_some_and(|limit| took >= limit);
-        let spike = !settings.latency_monitor_threshold.is_zero()
-            && took >= settings.latency_monitor_threshold;
-        if !slow && !spike {
-            return;
-        }
+    fn record_spikes<'r>(&self, requests: impl Iterator<Item = &'r Request>, latency: Duration) {
         let at_s = self.clock.wall_ms() / 1000;
-        let name = session.entry.info().name.clone();
         for request in requests {
-            if spike {
-                let event = match request.spec.has(Flags::FAST) {
-                    true => "fast-command",
-                    false => "command",
-                };
-                self.spikes.note(event, at_s, took);
-            }
-            if slow && !request.spec.has(Flags::SKIP_SLOWLOG) {
-                self.slow_log.note(
-                    settings.slowlog_max_len,
-                    at_s,
-                    took,
-                    &request.args.slices(),
-                    &session.entry.addr,
-                    &name,
-                );
-            }
+            let event = if request.spec.has(Flags::FAST) {
+                "fast-command"
+            } else {
+                "command"
+            };
+            self.spikes.note(event, at_s, latency);
         }
+    }
+
+    fn record_slow(&self, session: &Session, request: &Request, execution: Duration) {
+        let name = session.entry.info().name.clone();
+        self.slow_log.note(
+            session.settings().slowlog_max_len,
+            self.clock.wall_ms() / 1000,
+            execution,
+            &request.args.slices(),
+            &session.entry.addr,
+            &name,
+        );
     }
 
     /// Shows a request to MONITOR clients, unless it is administrative or may hold a password.

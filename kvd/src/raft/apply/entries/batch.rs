@@ -7,7 +7,7 @@ use kvd_core::command::data::search;
 use kvd_core::command::replicated::eval::is_interpreted;
 use kvd_core::command::{self, BoundedRead, Call, Flags, REPLY_BYTES_MAX, Spec, slots};
 use kvd_core::keyspace::{Failure, Step, Txn};
-use kvd_core::level::{DOCUMENTS_LEVEL, STEP_DETAILS_LEVEL, STEPS_LEVEL};
+use kvd_core::level::{DOCUMENTS_LEVEL, STEP_DETAILS_LEVEL, STEPS_LEVEL, WORK_LEVEL};
 use kvd_core::resp::{Reply, refusal};
 use kvd_core::search::StepScope;
 use kvd_core::shards::{self, wire::Wire as _};
@@ -16,7 +16,8 @@ use kvd_core::storage;
 use super::conditions;
 use super::deferral::{defers_rest, defers_whole, may_end};
 use super::executor::Stop;
-use super::outcome::{BatchOutcome, aborted, is_left_out};
+use super::outcome::{BatchOutcome, TimedOutcome, aborted, is_left_out};
+use crate::metrics::command_times::CommandTimer;
 use crate::raft::apply::scripts::prepared::{SCRIPT_EFFECTS, apply_effects};
 use crate::raft::codec::Malformed;
 use crate::raft::entry::{Commands, Group, Rule};
@@ -85,7 +86,10 @@ enum StepStart {
 }
 
 /// The commands of a batch that are left, and the replies so far.
-struct RunningBatch<'g> {
+struct RunningBatch<'g, 't> {
+    timer: &'t mut CommandTimer<&'g [u8]>,
+    /// What the entry had left for work when the last command began.
+    work_room: u64,
     commands: Commands<'g>,
     seed: u64,
     replies: Vec<Reply>,
@@ -93,7 +97,14 @@ struct RunningBatch<'g> {
     room: usize,
 }
 
-impl RunningBatch<'_> {
+impl<'g> RunningBatch<'g, '_> {
+    /// Must precede the execution of each command.
+    #[inline]
+    fn begin_command(&mut self, args: &[&'g [u8]], txn: &Txn<'_>) {
+        self.timer.begin(args.first().copied().unwrap_or_default());
+        self.work_room = txn.room().any;
+    }
+
     fn call<'a>(&self, args: &'a [&'a [u8]]) -> Call<'a> {
         Call {
             args,
@@ -103,7 +114,11 @@ impl RunningBatch<'_> {
     }
 
     /// Returns whether the command failed.
-    fn add(&mut self, reply: Reply) -> bool {
+    fn add(&mut self, reply: Reply, txn: &Txn<'_>) -> bool {
+        // Work beyond the entry's room is not counted.
+        let left = txn.room().any;
+        let work = self.work_room.checked_sub(left);
+        self.timer.charge(work.filter(|_| left > 0));
         self.room = self.room.saturating_sub(reply.bytes());
         self.replies.push_mut(reply).is_error()
     }
@@ -199,12 +214,13 @@ impl RunningBatch<'_> {
         let first = self.replies.len();
         let mut args = Vec::new();
         while self.replies.len() < first + count && self.commands.next_into(&mut args)? {
+            self.begin_command(&args, txn);
             let Some(reply) = attempt(&self.call(&args), txn)? else {
                 txn.rollback(savepoint);
                 self.replies.truncate(first);
                 return Ok(false);
             };
-            self.add(reply);
+            self.add(reply, txn);
         }
         Ok(true)
     }
@@ -223,8 +239,9 @@ impl RunningBatch<'_> {
         let end = self.replies.len() + count;
         let mut args = Vec::new();
         while self.replies.len() < end && self.commands.next_into(&mut args)? {
+            self.begin_command(&[SCRIPT_EFFECTS], txn);
             let reply = execute(&self.call(&substitute), txn)?;
-            self.add(reply);
+            self.add(reply, txn);
         }
         Ok(())
     }
@@ -247,14 +264,18 @@ impl RunningBatch<'_> {
                 return Ok(Step::End);
             };
             self.commands = rest;
-            Ok(match self.add(run_row(spec, &self.call(&args), txn)?) {
-                true => Step::Failed,
-                false => Step::Succeeded,
+            self.begin_command(&args, txn);
+            let reply = run_row(spec, &self.call(&args), txn)?;
+            Ok(if self.add(reply, txn) {
+                Step::Failed
+            } else {
+                Step::Succeeded
             })
         })?;
         if !is_whole {
             (self.commands, self.room) = (start.0, start.2);
             self.replies.truncate(start.1);
+            self.timer.truncate(start.1);
         }
         Ok(is_whole)
     }
@@ -269,12 +290,31 @@ fn one_edit_row(args: &[&[u8]]) -> Option<&'static Spec> {
 pub(crate) type Interceptor<'i> =
     &'i mut dyn FnMut(&Call<'_>, &mut Txn<'_>) -> Result<Reply, GroupError>;
 
+/// Executes a batch. Also returns the time of each command that has a reply.
 pub(crate) fn run_group(
     group: &Group,
     txn: &mut Txn<'_>,
     seed: u64,
     asked: &mut bool,
+    interceptor: Option<Interceptor<'_>>,
+) -> Result<TimedOutcome, GroupError> {
+    let mut timer = CommandTimer::start(group.len());
+    // An interceptor may run scripts, whose Lua counts no work.
+    if interceptor.is_some() || txn.level() < WORK_LEVEL {
+        timer.time_each();
+    }
+    let outcome = run_commands(group, txn, seed, asked, interceptor, &mut timer)?;
+    let (times, _) = timer.finish(outcome.replies().len());
+    Ok((outcome, times))
+}
+
+fn run_commands<'g>(
+    group: &'g Group,
+    txn: &mut Txn<'_>,
+    seed: u64,
+    asked: &mut bool,
     mut interceptor: Option<Interceptor<'_>>,
+    timer: &mut CommandTimer<&'g [u8]>,
 ) -> Result<BatchOutcome, GroupError> {
     // An older member stops here too.
     if group.is_divisible() && txn.level() < DOCUMENTS_LEVEL
@@ -300,6 +340,8 @@ pub(crate) fn run_group(
     }
     let start = txn.savepoint();
     let mut progress = RunningBatch {
+        timer,
+        work_room: txn.room().any,
         commands: group.commands(),
         seed,
         replies: Vec::with_capacity(group.len()),
@@ -335,12 +377,13 @@ pub(crate) fn run_group(
             }
         }
         progress.commands.next_into(&mut args)?;
+        progress.begin_command(&args, txn);
         let reply = match &mut interceptor {
             _ if group.is_internal() => run_internal(&args, txn, asked)?,
             Some(execute) => execute(&progress.call(&args), txn)?,
             None => run_command(&progress.call(&args), txn)?,
         };
-        if progress.add(reply) && group.rule() == Rule::All {
+        if progress.add(reply, txn) && group.rule() == Rule::All {
             txn.rollback(start);
             break;
         }

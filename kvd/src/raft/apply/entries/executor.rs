@@ -22,8 +22,9 @@ use super::batch::{GroupError, prefetch, resets_time, run_group};
 pub use super::batch::{META_DELETE, META_DIGEST, META_SET};
 use super::history::HistoryHash;
 use super::notify::{Authored, Notifications};
-use super::outcome::BatchOutcome;
+use super::outcome::{BatchOutcome, TimedOutcome};
 use crate::access::Access;
+use crate::metrics::command_times::CommandTimes;
 use crate::push::Audience;
 use crate::raft::apply::checkpoints::schedule::replay_work;
 use crate::raft::apply::costs::BatchCosts;
@@ -110,6 +111,8 @@ pub struct Outcome {
     pub expired: usize,
     /// The origin and the key lookups of each batch that has reads.
     pub(crate) lookups: Vec<(u64, Lookups)>,
+    /// The times of each batch's commands on this node.
+    pub(crate) times: Vec<CommandTimes>,
     /// The entry requested a digest.
     asked: bool,
     /// Its memtable has grown large, or it has done all the work that an entry may do.
@@ -124,6 +127,7 @@ impl Outcome {
             origins: Vec::new(),
             expired: 0,
             lookups: Vec::new(),
+            times: Vec::new(),
             asked: false,
             is_full: false,
             authored: Vec::new(),
@@ -134,7 +138,7 @@ impl Outcome {
     pub(crate) fn add(
         &mut self,
         group: &Group,
-        batch: BatchOutcome,
+        (batch, times): TimedOutcome,
         txn: &mut Txn<'_>,
         first_event: usize,
     ) {
@@ -148,6 +152,7 @@ impl Outcome {
             _ => (group.origin, group.sequence),
         });
         self.applied.groups.push(batch.encode());
+        self.times.push(times);
         if let Some(author) = group.author {
             let events = first_event..txn.event_count();
             self.authored.push(Authored { author, events });
@@ -400,12 +405,11 @@ impl Executor {
         }
         for entry in entries {
             let outcome = apply(entry, &mut txn, &mut cursor, |group, txn, seed, asked| {
-                let began = Instant::now();
-                let outcome = run_group(group, txn, seed, asked, None)?;
-                if !outcome.replies().is_empty() {
-                    self.costs.record(group, began.elapsed());
+                let (outcome, times) = run_group(group, txn, seed, asked, None)?;
+                if let Some(time) = times.total() {
+                    self.costs.record(group, time);
                 }
-                Ok(outcome)
+                Ok((outcome, times))
             })?;
             cursor.passed(entry);
             let is_last = outcome.asked || outcome.is_full;
@@ -421,7 +425,7 @@ impl Executor {
     pub(super) fn try_out(
         &mut self,
         entry: &Entry,
-        run: impl FnMut(&Group, &mut Txn<'_>, u64, &mut bool) -> Result<BatchOutcome, GroupError>,
+        run: impl FnMut(&Group, &mut Txn<'_>, u64, &mut bool) -> Result<TimedOutcome, GroupError>,
     ) -> Result<(), Stop> {
         let databases = self.databases()?;
         let (base, position) = (self.store.latest(), self.position());
@@ -606,7 +610,7 @@ fn apply(
     entry: &Entry,
     txn: &mut Txn<'_>,
     cursor: &mut ApplyCursor,
-    mut run: impl FnMut(&Group, &mut Txn<'_>, u64, &mut bool) -> Result<BatchOutcome, GroupError>,
+    mut run: impl FnMut(&Group, &mut Txn<'_>, u64, &mut bool) -> Result<TimedOutcome, GroupError>,
 ) -> Result<Outcome, Stop> {
     let index = entry.log_id.index;
     let mut outcome = Outcome::new();

@@ -140,14 +140,14 @@ impl Executor {
                 ordinal += 1;
                 reply
             };
-            let outcome = run_group(group, txn, seed, asked, Some(&mut execute))?;
+            let (outcome, times) = run_group(group, txn, seed, asked, Some(&mut execute))?;
             if group.rule() == Rule::All && outcome.replies().last().is_some_and(Reply::is_error) {
                 places.truncate(start);
             }
             // A step that was left out has been undone.
             places.retain(|[of, ordinal, _]| *of < batch || *ordinal < outcome.replies().len());
             batch += 1;
-            Ok(outcome)
+            Ok((outcome, times))
         })?;
         Ok(places)
     }

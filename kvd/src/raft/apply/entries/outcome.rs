@@ -6,6 +6,7 @@
 use kvd_core::command::slots::{is_misplaced, misplaced};
 use kvd_core::resp::Reply;
 
+use crate::metrics::command_times::CommandTimes;
 use crate::raft::entry::Group;
 use crate::raft::types::Applied;
 
@@ -44,6 +45,9 @@ pub(crate) enum BatchOutcome {
     /// Nothing was executed, because this shard does not serve one of the slots.
     Misplaced,
 }
+
+/// An outcome, and the time of each command that has a reply.
+pub(crate) type TimedOutcome = (BatchOutcome, CommandTimes);
 
 /// Stands for a step that is left out. No command or script can give this reply.
 pub(crate) fn left_out() -> Reply {
@@ -145,12 +149,22 @@ impl BatchOutcome {
 pub(crate) struct AppliedBatch {
     pub(crate) index: u64,
     pub(crate) outcome: BatchOutcome,
+    pub(crate) times: CommandTimes,
 }
 
 impl AppliedBatch {
-    pub(crate) fn decode(index: u64, replies: Vec<Reply>, batch: impl Into<BatchShape>) -> Self {
+    pub(crate) fn decode(
+        index: u64,
+        replies: Vec<Reply>,
+        times: CommandTimes,
+        batch: impl Into<BatchShape>,
+    ) -> Self {
         let outcome = BatchOutcome::decode(replies, batch.into());
-        AppliedBatch { index, outcome }
+        AppliedBatch {
+            index,
+            outcome,
+            times,
+        }
     }
 }
 

@@ -23,6 +23,7 @@ use super::messages;
 use super::precomputed::{Computed, Overlay};
 use super::prepared::{ScriptGuard, put_effects, within_once};
 use crate::access::Caller;
+use crate::metrics::command_times::CommandTimes;
 use crate::push::ScriptReads;
 use crate::raft::apply::costs::BatchCosts;
 use crate::raft::apply::entries::batch::{GroupError, known_row, prefetch, run_command, run_group};
@@ -107,6 +108,8 @@ pub(crate) struct PreparedEntry {
     /// One for each of the first given batches. None if the first was cancelled, or is too large for
     /// any entry, which the errors of very many scripts can cause.
     pub(crate) groups: Vec<Group>,
+    /// The times of each batch's commands. Apply sees only the effects of scripts.
+    pub(crate) times: Vec<CommandTimes>,
     /// The batch that must end the entry.
     pub(crate) guard: Group,
     /// To publish once the entry has taken effect.
@@ -132,6 +135,7 @@ struct Rewritten {
     messages: Vec<Message>,
     /// What applying it gives.
     outcome: BatchOutcome,
+    times: CommandTimes,
     /// The transaction is exactly as if it had been applied.
     is_exact: bool,
     /// See [`Computed::unlogged_time`].
@@ -225,6 +229,7 @@ impl Rehearsal<'_> {
 
         let mut prepared = PreparedEntry {
             groups: Vec::with_capacity(groups.len() + 1),
+            times: Vec::with_capacity(groups.len()),
             guard: guard.to_group(),
             messages: Vec::new(),
             index,
@@ -253,7 +258,9 @@ impl Rehearsal<'_> {
             }
             is_exact &= batch.is_exact;
             unlogged_time += batch.unlogged_time;
-            outcome.add(&batch.group, batch.outcome, &mut txn, first_event);
+            let applied = (batch.outcome, CommandTimes::default());
+            outcome.add(&batch.group, applied, &mut txn, first_event);
+            prepared.times.push(batch.times);
             prepared.groups.push(batch.group);
             prepared.messages.extend(batch.messages);
             work += room.any - txn.room().any;
@@ -341,7 +348,8 @@ impl Rehearsal<'_> {
             }
             reply
         };
-        let mut outcome = run_group(group, txn, seed, &mut asks_for_digest, Some(&mut execute))?;
+        let (mut outcome, times) =
+            run_group(group, txn, seed, &mut asks_for_digest, Some(&mut execute))?;
         let has_failed =
             group.rule() == Rule::All && outcome.replies().last().is_some_and(Reply::is_error);
         if has_failed {
@@ -382,6 +390,7 @@ impl Rehearsal<'_> {
             group,
             messages: rewrite.messages,
             outcome,
+            times,
             is_exact: !rewrite.has_rolled_back && !asks_for_digest,
             unlogged_time: rewrite.unlogged_time,
         })

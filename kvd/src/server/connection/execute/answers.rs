@@ -12,6 +12,7 @@ use tokio::time::Instant;
 
 use super::local;
 use crate::admission::limits::OWN_REPLY_BYTES;
+use crate::metrics::command_times::{CommandTimes, sum_of};
 use crate::push::Probe;
 use crate::raft::apply::entries::outcome::aborted;
 use crate::raft::apply::scripts::messages;
@@ -24,7 +25,7 @@ use crate::server::reads::Claim;
 use crate::server::request::Request;
 use crate::server::session::Session;
 use crate::server::shared::Shared;
-use crate::server::stats::Stats;
+use crate::server::stats::{Stats, Took};
 
 /// The results of the first steps of a batch.
 #[derive(Default)]
@@ -32,6 +33,7 @@ pub(super) struct Executed {
     pub(super) steps: usize,
     /// One for each of their reads and writes.
     pub(super) replies: Vec<Reply>,
+    pub(super) times: CommandTimes,
     /// The memory of a transaction's reads.
     pub(super) claim: Option<Claim>,
 }
@@ -47,7 +49,7 @@ pub(super) async fn answer(
     started: Instant,
 ) -> Result<(), Disconnected> {
     let steps = &mut batch.steps()[..executed.steps];
-    refuse_aborted(&shared.stats, session, steps, &mut executed.replies);
+    refuse_aborted(&shared.stats, session, steps, &mut executed);
     if let (Some(BatchStep::Command(last)), Some(reply @ Reply::Ok)) =
         (steps.last(), executed.replies.last_mut())
         && last.changes_index()
@@ -55,10 +57,13 @@ pub(super) async fn answer(
         *reply = Box::pin(finish_index_change(session, &shared.reader, last)).await;
     }
     let share = started.elapsed() / executed.replies.len().max(1) as u32;
+    // A leader of an earlier release reports no times. The shares at least show a slow batch.
+    executed.times.complete(executed.replies.len(), share);
+    let times = executed.times.as_nanos();
     let failures = executed.replies.iter().map(messages::is_error);
     shared
         .stats
-        .count(session, commands(steps).zip(failures), share);
+        .count(session, commands(steps).zip(failures), times, share);
 
     // The effects of committed writes must not depend on the socket, so they come before any output.
     // Only many long local replies are sent in between.
@@ -78,17 +83,18 @@ pub(super) async fn answer(
                     executed.claim = None;
                 }
                 let probe = probe.take();
+                let first = times.len() - results.len();
                 let finished =
                     finish_transaction(shared, session, output, &transaction, &mut results, probe);
-                let (reply, bytes) = Box::pin(finished).await;
+                let (reply, bytes, local_time) = Box::pin(finished).await;
                 local_bytes += bytes;
-                count(
-                    &shared.stats,
-                    session,
-                    &BatchStep::Transaction(transaction),
-                    &reply,
-                    share,
-                );
+                let own = &times[first..times.len() - results.len()];
+                let took = Took {
+                    latency: share * own.len().max(1) as u32,
+                    execution: sum_of(own) + local_time,
+                };
+                let step = BatchStep::Transaction(transaction);
+                count(&shared.stats, session, &step, &reply, took);
                 reply
             }
             step @ (BatchStep::Local(..) | BatchStep::Blocking(_)) => {
@@ -120,14 +126,18 @@ fn refuse_aborted(
     stats: &Stats,
     session: &Session,
     steps: &mut [BatchStep],
-    results: &mut Vec<Reply>,
+    executed: &mut Executed,
 ) {
     let Some(position) = steps.iter().position(|step| step.watched().is_some()) else {
         return;
     };
     let first = commands(&steps[..position]).count();
-    if results.get(first) == Some(&aborted()) {
-        results.drain(first..first + steps[position].commands().count());
+    if executed.replies.get(first) == Some(&aborted()) {
+        let skipped = first..first + steps[position].commands().count();
+        executed
+            .times
+            .remove(|position| skipped.contains(&position));
+        executed.replies.drain(skipped);
         refuse(
             stats,
             session,
@@ -153,7 +163,7 @@ fn next_reply(
     request.shaped(reply, session.protocol())
 }
 
-/// Returns the reply of EXEC, and the bytes that local commands have added to it.
+/// Returns the reply of EXEC, the bytes that local commands have added to it, and their execution time.
 async fn finish_transaction(
     shared: &Shared,
     session: &mut Session,
@@ -161,9 +171,10 @@ async fn finish_transaction(
     transaction: &TransactionStep,
     results: &mut IntoIter<Reply>,
     probe: Option<Probe<'_>>,
-) -> (Reply, usize) {
+) -> (Reply, usize, Duration) {
     let mut all = Vec::with_capacity(transaction.parts.len());
     let mut local_bytes = 0;
+    let mut local_time = Duration::ZERO;
     for part in &transaction.parts {
         if transaction.is_shown_late
             && let Some(request) = part.request()
@@ -183,7 +194,8 @@ async fn finish_transaction(
                 all.push(reply);
             }
             BatchStep::Local(request, _) => {
-                let replies = local::perform_queued(shared, session, output, request).await;
+                let (replies, time) = local::perform_queued(shared, session, output, request).await;
+                local_time += time;
                 local_bytes += replies.iter().map(Reply::bytes).sum::<usize>();
                 all.extend(replies);
             }
@@ -193,18 +205,17 @@ async fn finish_transaction(
     if let Some(probe) = probe {
         probe.commit();
     }
-    (Reply::Array(all), local_bytes)
+    (Reply::Array(all), local_bytes, local_time)
 }
 
-/// Reports the end of a step. `share` is the time of each of its commands.
-fn count(stats: &Stats, session: &Session, step: &BatchStep, reply: &Reply, share: Duration) {
+/// Reports the end of a step.
+fn count(stats: &Stats, session: &Session, step: &BatchStep, reply: &Reply, took: Took) {
     if let BatchStep::Transaction(transaction) = step
         && transaction.is_shown_late
     {
         stats.feed_monitors(session, &transaction.exec);
     }
     if let Some(request) = step.request() {
-        let took = share * step.commands().count().max(1) as u32;
         stats.count_one(session, request, reply.is_error(), took);
     }
 }
@@ -215,10 +226,9 @@ pub(super) fn refuse(
     session: &Session,
     step: &mut BatchStep,
     reply: Reply,
-    took: Duration,
+    waited: Duration,
 ) {
-    let share = took / step.commands().count().max(1) as u32;
-    count(stats, session, step, &reply, share);
+    count(stats, session, step, &reply, Took::waiting(waited));
     *step = BatchStep::Reply(reply);
 }
 

@@ -33,6 +33,7 @@ use crate::server::replies::HeldReply;
 use crate::server::request::{Args, Request};
 use crate::server::session::Session;
 use crate::server::shared::Shared;
+use crate::server::stats::Took;
 
 /// Executes a blocking step, and sends its reply.
 pub(super) async fn execute(
@@ -50,6 +51,14 @@ pub(super) async fn execute(
         .await?
 }
 
+/// The times of a blocking command so far.
+struct BlockingTimes {
+    arrived: Instant,
+    /// Its arrival, or the end of its last wait for a key, which is no latency.
+    resumed: Instant,
+    execution: Duration,
+}
+
 async fn answer(
     shared: &Shared,
     session: &mut Session,
@@ -60,7 +69,11 @@ async fn answer(
     let mut command = None;
     let mut hold = Hold::default();
     let arrived = Instant::now();
-    let mut started = arrived;
+    let mut times = BlockingTimes {
+        arrived,
+        resumed: arrived,
+        execution: Duration::ZERO,
+    };
     let reply: HeldReply = loop {
         if let [Some(reply)] =
             &refusals(shared, session, std::slice::from_ref(step), &mut hold).await[..]
@@ -68,25 +81,20 @@ async fn answer(
             output.put(reply, session.protocol());
             return Ok(());
         }
-        let waited_from = started;
-        let Some(outcome) = serve(
-            shared,
-            session,
-            output,
-            request,
-            arrived,
-            &mut started,
-            &mut command,
-        )
-        .await
+        let waited_from = times.resumed;
+        let Some(outcome) = serve(shared, session, output, request, &mut times, &mut command).await
         else {
             session.close();
             return Ok(());
         };
         match outcome {
             Served::Misplaced => {}
-            Served::Reply(reply, index) => {
-                session.record_write(index);
+            Served::Reply(reply, attempt) => {
+                session.record_write(attempt.map(|attempt| attempt.index));
+                if let Some(attempt) = attempt {
+                    let latency = || times.resumed.elapsed();
+                    times.execution += attempt.execution.unwrap_or_else(latency);
+                }
                 break request.shaped(reply, session.protocol()).into();
             }
             Served::Read(args) => {
@@ -99,7 +107,11 @@ async fn answer(
                     }],
                     true,
                 );
-                match Box::pin(read).await.1.map(|mut held| held.remove(0)) {
+                let held = Box::pin(read).await.map(|(mut held, read_times)| {
+                    times.execution += read_times.total().unwrap_or_default();
+                    held.remove(0)
+                });
+                match held {
                     // The entries have gone meanwhile, so the client waits after all.
                     Ok(held) if held.is_null_array(session.protocol()) => continue,
                     Ok(held) => break held,
@@ -109,14 +121,18 @@ async fn answer(
             }
         }
         // The time that it was blocked does not count as held.
-        if started != waited_from {
+        if times.resumed != waited_from {
             hold = Hold::default();
         }
         hold.back_off().await;
     };
+    let took = Took {
+        latency: times.resumed.elapsed(),
+        execution: times.execution,
+    };
     shared
         .stats
-        .count_one(session, request, reply.is_error(), started.elapsed());
+        .count_one(session, request, reply.is_error(), took);
     match reply {
         HeldReply::Built(reply, None) => {
             output
@@ -127,14 +143,13 @@ async fn answer(
     }
 }
 
-/// `None` if the connection is to close. Moves `started` past a wait, which is not execution time.
+/// `None` if the connection is to close.
 async fn serve(
     shared: &Shared,
     session: &mut Session,
     output: &mut ReplyWriter,
     request: &Request,
-    arrived: Instant,
-    started: &mut Instant,
+    times: &mut BlockingTimes,
     again: &mut Option<Blocking>,
 ) -> Option<Served> {
     let mut command = again
@@ -149,7 +164,7 @@ async fn serve(
     );
     let socket = output.socket();
     let waiter = loop {
-        let first = first_step(session, shared, request, command);
+        let first = first_step(session, shared, request, command, &mut times.execution);
         let (resolved, step) = match socket.unless_given_up(first, ARRIVAL_GRACE).await {
             Some(Ok(first)) => first,
             Some(Err(error)) => return Some(error.into()),
@@ -181,7 +196,7 @@ async fn serve(
         if is_delayed && has_left {
             return withdraw(session);
         }
-        if !is_delayed || started.elapsed() >= patience {
+        if !is_delayed || times.resumed.elapsed() >= patience {
             match unless_empty(proposed.into()) {
                 Some(served) => return Some(served),
                 None if has_left => return None,
@@ -198,8 +213,16 @@ async fn serve(
         return None;
     }
     ticket.block(&waiter);
-    let served = wait_blocked(shared, session, output, request, &waiter, arrived.elapsed()).await?;
-    *started = Instant::now();
+    let served = wait_blocked(
+        shared,
+        session,
+        output,
+        request,
+        &waiter,
+        times.arrived.elapsed(),
+    )
+    .await?;
+    times.resumed = Instant::now();
     // If that read finds nothing, `$` must keep its meaning.
     *again = matches!(served, Served::Read(_)).then(|| waiter.command.clone());
     // ONCE must store a timeout too: an earlier try may be waiting, or served, on another node.
@@ -250,7 +273,9 @@ pub(super) async fn is_worth_trying(
     /// The pop waits for a missing quorum only once, when it runs alone.
     const BARRIER_TIME_MAX: Duration = Duration::from_secs(1);
     let command = pop.blocking().expect("the request may wait");
-    let first = timeout(BARRIER_TIME_MAX, first_step(session, shared, pop, command));
+    let mut execution = Duration::ZERO;
+    let first = first_step(session, shared, pop, command, &mut execution);
+    let first = timeout(BARRIER_TIME_MAX, first);
     let seen = socket.unless_given_up(first, ARRIVAL_GRACE).await;
     matches!(seen, Some(Ok(Ok((_, Step::Attempt(_))))))
 }
@@ -387,12 +412,13 @@ async fn wait_blocked(
     }
 }
 
-/// Reads the keys of a request that has just arrived.
+/// Reads the keys of a request that has just arrived, and adds the time of that to `execution`.
 async fn first_step(
     session: &mut Session,
     shared: &Shared,
     request: &Request,
     mut command: Blocking,
+    execution: &mut Duration,
 ) -> Result<(Blocking, Step), BatchError> {
     // A client that repeats this step has been waiting since the last barrier.
     session.forget_barrier();
@@ -411,10 +437,12 @@ async fn first_step(
             .checked(session, &mut attempts, requests, ticket.as_ref())
             .await?;
         let look = move |command: &mut Blocking| {
+            let began = Instant::now();
             let view = reading.database(db).map_err(Into::into);
-            view.and_then(|view| Ok((command.first_step(&view)?, view.met_due())))
+            let seen = view.and_then(|view| Ok((command.first_step(&view)?, view.met_due())));
+            (seen, began.elapsed())
         };
-        let seen = if !is_inline {
+        let (seen, time) = if !is_inline {
             let looked = env::blocking(&*shared.env.workers, move || (look(&mut command), command));
             let (seen, returned) = looked.await.ok_or_else(internal)?;
             command = returned;
@@ -426,6 +454,7 @@ async fn first_step(
             is_inline = false;
             continue;
         };
+        *execution += time;
         match seen {
             Ok((Step::Reply(_), met_due)) if attempts.must_repeat(met_due) => {}
             Ok((step, _)) => return Ok((command, step)),

@@ -2,6 +2,7 @@
 //! A read whose reply or work turns out long starts again on a worker, as does a miss that may wait.
 
 use std::pin::pin;
+use std::time::Duration;
 
 use kvd_core::command::{Call, Flags, REPLY_BYTES_MAX, Role};
 use kvd_core::keyspace::{Lookups, View};
@@ -11,6 +12,7 @@ use tokio::time::Instant;
 
 use super::segment::has_counted_work;
 use crate::admission::limits::OWN_REPLY_BYTES;
+use crate::metrics::command_times::{CommandTimer, CommandTimes};
 use crate::node::Reading;
 use crate::server::connection::batch::{BatchStep, commands};
 use crate::server::connection::socket::Socket;
@@ -32,6 +34,9 @@ struct Ran {
     /// Error prefixes.
     errors: Vec<String>,
     met_due: bool,
+    times: CommandTimes,
+    /// `None` if no read was begun.
+    ended: Option<Instant>,
 }
 
 /// The outcome of one read.
@@ -97,11 +102,15 @@ pub(super) async fn answer_some(
             }
         }
     };
-    let share = started.elapsed() / ran.requests.max(1) as u32;
+    let latency = ran.ended.map_or(Duration::ZERO, |ended| ended - started);
+    let share = latency / ran.requests.max(1) as u32;
     let failures = (0..ran.requests).map(|n| ran.failed >> n & 1 == 1);
-    shared
-        .stats
-        .count(session, commands(steps).zip(failures), share);
+    shared.stats.count(
+        session,
+        commands(steps).zip(failures),
+        ran.times.as_nanos(),
+        share,
+    );
     shared.stats.metrics.looked_up(ran.lookups);
     for prefix in &ran.errors {
         shared.stats.metrics.error(prefix);
@@ -124,11 +133,13 @@ fn answer_from(
         return Ok(Ran::default());
     };
     let view = view.map_err(failed)?;
+    let mut timer = CommandTimer::start(steps.len());
     if steps.len() > 1 {
         let with_key = commands(steps).filter(|request| request.args.len() > 1);
         view.prefetch(with_key.map(|request| &request.args[1][..]));
     }
     let mut ran = Ran::default();
+    let mut lookups_before_deferral = None;
     let begin = out.len();
     let bytes_max = OWN_REPLY_BYTES + shared.reader.replies().room();
     for step in steps {
@@ -146,36 +157,39 @@ fn answer_from(
         let room = bytes_max.saturating_sub(bytes);
         let lookups = view.lookups();
         let mark = out.mark();
+        timer.begin(std::ptr::from_ref(request.spec));
         let execute = || execute_inline(shared, protocol, out, request, &view, room);
         let executed = access.attempt(execute).unwrap_or_else(|| {
             out.roll_back(&mark);
             Ok(Inline::Deferred)
         });
-        let reply = match executed? {
-            Inline::Written => {
-                ran.requests += 1;
-                continue;
+        match executed? {
+            Inline::Written => {}
+            Inline::Built(reply) => {
+                if let Some(prefix) = reply.error_prefix() {
+                    ran.errors.push(prefix.to_owned());
+                    ran.failed |= 1 << ran.requests;
+                }
+                resp::write(&reply, protocol, out);
             }
-            Inline::Built(reply) => reply,
             Inline::Deferred => {
-                return Ok(Ran {
-                    steps: ran.steps - 1,
-                    lookups,
-                    met_due: view.met_due(),
-                    ..ran
-                });
+                ran.steps -= 1;
+                lookups_before_deferral = Some(lookups);
+                break;
             }
-        };
-        if let Some(prefix) = reply.error_prefix() {
-            ran.errors.push(prefix.to_owned());
-            ran.failed |= 1 << ran.requests;
         }
+        let reply_bytes = out.len() - begin - bytes;
+        timer.charge(is_quick(request).then_some(reply_bytes as u64));
         ran.requests += 1;
-        resp::write(&reply, protocol, out);
     }
-    ran.lookups = view.lookups();
-    ran.met_due = view.met_due();
-    Ok(ran)
+    let (times, ended) = timer.finish(ran.requests);
+    Ok(Ran {
+        lookups: lookups_before_deferral.unwrap_or_else(|| view.lookups()),
+        met_due: view.met_due(),
+        times,
+        ended: Some(ended),
+        ..ran
+    })
 }
 
 /// `room` is the memory that the reply may take.

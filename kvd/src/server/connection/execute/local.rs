@@ -21,6 +21,7 @@ use crate::server::host::internal;
 use crate::server::request::Request;
 use crate::server::session::Session;
 use crate::server::shared::Shared;
+use crate::server::stats::Took;
 
 /// Performs a local step, and sends its reply.
 pub(super) async fn answer(
@@ -35,9 +36,12 @@ pub(super) async fn answer(
         let cursors = shared.reader.cursors();
         let started = Instant::now();
         let page = Box::pin(cursors.begin_page(session, id, count)).await;
-        shared
-            .stats
-            .count_one(session, request, page.is_err(), started.elapsed());
+        shared.stats.count_one(
+            session,
+            request,
+            page.is_err(),
+            Took::working(started.elapsed()),
+        );
         match page {
             Ok(page) => Box::pin(output.send_page(session, cursors, page)).await?,
             Err(error) => output.put(&error, session.protocol()),
@@ -58,23 +62,51 @@ pub(super) async fn perform_step(
     let BatchStep::Local(request, Some(action)) = step else {
         unreachable!("the caller passes a local step of the batch");
     };
-    let started = Instant::now();
-    let reply = match *action {
-        Action::ConstantReply => {
-            output.put_encoded(&constant_reply(shared, session, &request));
-            None
+    let is_delegated = is_delegated(&action);
+    let (reply, took) = Took::measure(pin!(async {
+        match *action {
+            Action::ConstantReply => {
+                output.put_encoded(&constant_reply(shared, session, &request));
+                None
+            }
+            action if request.is_met_by_commit => {
+                Some(Box::pin(count_replicas(shared, session, output, &request, action)).await)
+            }
+            action => perform(shared, session, output, action).await,
         }
-        action if request.is_met_by_commit => {
-            Some(Box::pin(count_replicas(shared, session, output, &request, action)).await)
-        }
-        action => perform(shared, session, output, action).await,
-    };
+    }))
+    .await;
     let has_failed = reply.as_ref().is_some_and(Reply::is_error);
-    session.refresh_settings(&shared.settings);
-    shared
-        .stats
-        .count_one(session, &request, has_failed, started.elapsed());
+    count(shared, session, &request, has_failed, took, is_delegated);
     reply
+}
+
+/// Counts a local command, and returns its execution time.
+fn count(
+    shared: &Shared,
+    session: &mut Session,
+    request: &Request,
+    has_failed: bool,
+    mut took: Took,
+    is_delegated: bool,
+) -> Duration {
+    if is_delegated {
+        took = Took::working(took.latency);
+    }
+    session.refresh_settings(&shared.settings);
+    shared.stats.count_one(session, request, has_failed, took);
+    took.execution
+}
+
+/// Whether a command's task waits for that command's own work, which a worker or a timer does.
+fn is_delegated(action: &Action) -> bool {
+    matches!(
+        action,
+        Action::Save
+            | Action::Compact
+            | Action::Cursor(_)
+            | Action::Effect(Effect::Sleep(_) | Effect::Compare | Effect::Backup(_))
+    )
 }
 
 /// Performs a WAIT that the commit has satisfied. It would not block in Redis, so the client's close ends
@@ -119,15 +151,30 @@ fn constant_reply(shared: &Shared, session: &Session, request: &Request) -> Byte
         .encoded(request.spec, session.protocol(), build)
 }
 
-/// Performs a session command of a transaction, and returns its replies.
+/// Performs and counts a session command of a transaction. Returns its replies and its execution time.
 pub(super) async fn perform_queued(
     shared: &Shared,
     session: &mut Session,
     output: &mut ReplyWriter,
     request: &Request,
-) -> Vec<Reply> {
+) -> (Vec<Reply>, Duration) {
     // As in Redis, WAIT does not block inside a transaction.
-    match without_wait(parse_action(session, request)) {
+    let action = without_wait(parse_action(session, request));
+    let is_delegated = is_delegated(&action);
+    let (replies, took) =
+        Took::measure(pin!(queued_replies(shared, session, output, action))).await;
+    let has_failed = replies.iter().any(Reply::is_error);
+    let time = count(shared, session, request, has_failed, took, is_delegated);
+    (replies, time)
+}
+
+async fn queued_replies(
+    shared: &Shared,
+    session: &mut Session,
+    output: &mut ReplyWriter,
+    action: Action,
+) -> Vec<Reply> {
+    match action {
         Action::Effect(Effect::Subscribe {
             family: Family::Shard,
             ..

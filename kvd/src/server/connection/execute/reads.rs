@@ -44,19 +44,23 @@ pub(super) async fn answer_some(
     let requests: Vec<Request> = commands(steps).cloned().collect();
     let read = Box::pin(shared.reader.read_some(session, requests, may_inline));
     let read = Box::pin(output.socket().while_connected(read)).await?;
-    let replies = match read {
-        Some((_, Ok(replies))) => replies,
-        Some((_, Err(error))) => return Ok(Err(error)),
+    let (replies, mut times) = match read {
+        Some(Ok(executed)) => executed,
+        Some(Err(error)) => return Ok(Err(error)),
         None => {
             batch.discard(len);
             return Ok(Ok(()));
         }
     };
     let share = started.elapsed() / replies.len().max(1) as u32;
+    times.complete(replies.len(), share);
     let failures = replies.iter().map(HeldReply::is_error);
-    shared
-        .stats
-        .count(session, commands(steps).zip(failures), share);
+    shared.stats.count(
+        session,
+        commands(steps).zip(failures),
+        times.as_nanos(),
+        share,
+    );
     for reply in replies {
         while let BatchStep::Reply(known) = batch.pop() {
             output.put(&known, session.protocol());
@@ -99,16 +103,17 @@ async fn read_watched(
 ) -> Result<Executed, BatchError> {
     let watched = step.watched().cloned().unwrap_or_default();
     let claim = reader.claim(session, &requests);
-    let mut replies = Vec::new();
-    if !requests.is_empty() || !watched.is_empty() {
-        replies = reader
+    let (replies, times) = if requests.is_empty() && watched.is_empty() {
+        Default::default()
+    } else {
+        reader
             .read_together(session, requests, watched, &claim)
-            .await
-            .1?;
-    }
+            .await?
+    };
     Ok(Executed {
         steps: 1,
         replies,
+        times,
         claim: Some(claim),
     })
 }

@@ -92,7 +92,7 @@ impl StepProposer {
             .find_map(BatchStep::watched)
             .unwrap_or(&unwatched);
         let proposal = self.writer.propose(session, &requests, watched, form);
-        let (extent, mut replies) = proposal.await?;
+        let (extent, mut replies, times) = proposal.await?;
         if extent == Extent::Whole {
             // No request may be proposed twice, whatever a host has answered.
             replies.resize_with(requests.len(), internal);
@@ -104,6 +104,7 @@ impl StepProposer {
         Ok(Executed {
             steps: executed,
             replies,
+            times,
             claim: None,
         })
     }

@@ -8,7 +8,6 @@ mod checks;
 mod transaction;
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use kvd_core::command::{Action, Effect, Role, Spec};
 use kvd_core::level::STEPS_LEVEL;
@@ -21,6 +20,7 @@ use crate::server::handlers::{parse_action, prepare};
 use crate::server::request::{Args, Request};
 use crate::server::session::{Session, Transaction};
 use crate::server::shared::Shared;
+use crate::server::stats::Took;
 
 /// Builds a connection's next batch.
 pub(super) struct Planner {
@@ -179,7 +179,7 @@ impl Planner {
             },
         };
         stats.feed_monitors(session, &request);
-        stats.count_one(session, &request, reply.is_error(), Duration::ZERO);
+        stats.count_one(session, &request, reply.is_error(), Took::default());
         BatchStep::Reply(reply)
     }
 }

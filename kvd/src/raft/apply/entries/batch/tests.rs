@@ -41,9 +41,10 @@ fn apply(store: &Store, index: u64, group: &Group, separately: bool) -> Effects 
     });
     let interceptor: Option<Interceptor<'_>> = Some(&mut run_command);
     let interceptor = interceptor.filter(|_| separately);
-    let Ok(outcome) = run_group(group, &mut txn, index, &mut false, interceptor) else {
+    let Ok((outcome, times)) = run_group(group, &mut txn, index, &mut false, interceptor) else {
         panic!("entry {index} cannot be applied");
     };
+    assert_eq!(times.as_nanos().len(), outcome.replies().len());
     let (room, finished) = (txn.room(), txn.end());
     let changes = finished.memtable.points();
     let changes = changes.map(|(key, value)| (key.to_vec(), value.cloned()));
@@ -161,7 +162,7 @@ fn below_level_7_once_stores_the_errors_that_older_members_store() {
     let mut txn = Txn::new(&base, 1, 1000, 0, Limits::default()).unwrap();
     txn.set_level(6);
     let mut run = |line: String| {
-        let Ok(BatchOutcome::Executed(mut replies)) =
+        let Ok((BatchOutcome::Executed(mut replies), _)) =
             run_group(&group(Rule::Each, &[line]), &mut txn, 0, &mut false, None)
         else {
             panic!("the entry cannot be applied");
@@ -215,7 +216,7 @@ fn at_level_10_only_writes_to_documents_wait_once_an_entry_has_done_its_indexing
             group.set_divisible();
         }
         run_group(&group, &mut txn, 0, &mut false, None)
-            .map_or(usize::MAX, |done| done.replies().len())
+            .map_or(usize::MAX, |(done, _)| done.replies().len())
     };
     assert_eq!(
         executed("HSET d:1 n 2; INCR c; HSET d:1 n 3; INCR c", true),
@@ -260,7 +261,9 @@ fn a_batch_that_runs_out_of_work_ends_between_its_steps() {
 
     txn.set_level(STEPS_LEVEL);
     txn.set_room(Room { any: 1, light: 0 });
-    let outcome = run_group(&batch, &mut txn, 0, &mut false, None).ok();
+    let outcome = run_group(&batch, &mut txn, 0, &mut false, None)
+        .ok()
+        .map(|(outcome, _)| outcome);
     let first_step = [1, 2, 3].map(Reply::Int).to_vec();
     assert_eq!(outcome, Some(BatchOutcome::ExecutedInPart(first_step)));
 }
@@ -292,13 +295,13 @@ fn under_condition(
     let mut batch = group(Rule::Each, &commands);
     batch.set_divisible();
     batch.steps = Some(marks.finish());
-    let has_run = match run_group(&batch, &mut txn, 0, &mut false, None).ok()? {
+    let has_run = match run_group(&batch, &mut txn, 0, &mut false, None).ok()?.0 {
         BatchOutcome::Executed(replies) if !replies.iter().any(Reply::is_error) => true,
         BatchOutcome::BeforeWaiters(replies, 0) if replies.len() == commands.len() - 1 => false,
         other => panic!("{other:?}"),
     };
     let probe = group(Rule::Each, &[probe.to_owned()]);
-    let outcome = run_group(&probe, &mut txn, 0, &mut false, None).ok()?;
+    let (outcome, _) = run_group(&probe, &mut txn, 0, &mut false, None).ok()?;
     Some((has_run, outcome.replies()[0].clone()))
 }
 
