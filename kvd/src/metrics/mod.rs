@@ -265,6 +265,13 @@ impl Metrics {
             .collect()
     }
 
+    /// The calls of a command that have succeeded, and those that have failed.
+    pub(crate) fn outcomes(&self, name: &str) -> (u64, u64) {
+        let stat = &self.per_command[name];
+        let failed = stat.failed.load(Relaxed);
+        (stat.latencies.count().saturating_sub(failed), failed)
+    }
+
     /// The sum of a command's latencies, in microseconds.
     pub(crate) fn latency_sum_us(&self, name: &str) -> u64 {
         let stat = self.per_command.get(name);

@@ -3,38 +3,42 @@
 use kvd_core::level::Redis;
 use kvd_core::resp::Reply;
 
+use crate::metrics::line;
+
 /// What the node's own INFO reports.
 pub(crate) struct NodeInfo {
     pub(crate) run_id: String,
     pub(crate) is_primary: bool,
+    /// It reads a file, so only a script that asks for the section calls it.
+    pub(crate) used_memory: fn() -> u64,
 }
 
 /// `node` is `None` while the node has no server. `sections` are in lower case.
 pub(super) fn info_reply(sections: &[String], redis: Redis, node: Option<NodeInfo>) -> Reply {
-    let mut server = format!("redis_version:{}\r\n", redis.version());
-    if let Some(node) = &node {
-        server.push_str(&format!("run_id:{}\r\n", node.run_id));
-    }
-    // Without a server, the node runs only the scripts that followers send to their leader.
-    let role = if node.is_none_or(|node| node.is_primary) {
-        "master"
-    } else {
-        "slave"
-    };
-    let all = [
-        ("Server", server),
-        ("Memory", "maxmemory_policy:noeviction\r\n".to_owned()),
-        ("Replication", format!("role:{role}\r\n")),
-    ];
-    let is_named = |name: &str| sections.iter().any(|it| it.eq_ignore_ascii_case(name));
+    let is_named = |name: &str| sections.iter().any(|section| section == name);
     let wants_all =
         sections.is_empty() || ["all", "default", "everything"].into_iter().any(is_named);
     // Releases up to 0.6.0 gave the version for any section, so that one always comes.
-    let wanted = all
-        .iter()
-        .filter(|(title, _)| wants_all || is_named(title) || *title == "Server");
-    let texts: Vec<String> = wanted
-        .map(|(title, fields)| format!("# {title}\r\n{fields}"))
-        .collect();
-    Reply::text(texts.join("\r\n"))
+    let mut text = format!("# Server\r\nredis_version:{}\r\n", redis.version());
+    if let Some(node) = &node {
+        line(&mut text, "run_id", &node.run_id);
+    }
+    if wants_all || is_named("memory") {
+        text.push_str("\r\n# Memory\r\n");
+        if let Some(node) = &node {
+            line(&mut text, "used_memory", &(node.used_memory)().to_string());
+        }
+        line(&mut text, "maxmemory_policy", "noeviction");
+    }
+    if wants_all || is_named("replication") {
+        // Without a server, the node runs only the scripts that followers send to their leader.
+        let is_primary = node.is_none_or(|node| node.is_primary);
+        text.push_str("\r\n# Replication\r\n");
+        line(
+            &mut text,
+            "role",
+            if is_primary { "master" } else { "slave" },
+        );
+    }
+    Reply::text(text)
 }

@@ -15,7 +15,7 @@ use super::cut_off::CutOff;
 use super::departed::DepartedClients;
 use super::download::Downloads;
 use super::host::Host;
-use super::info::TtlSamples;
+use super::info::{TtlSamples, resident_bytes};
 use super::logins::Logins;
 use super::reads::{ReadExecutor, Reader, Views};
 use super::replies::ReplyStore;
@@ -167,6 +167,7 @@ impl Shared {
             Some(NodeInfo {
                 run_id: run_id.clone(),
                 is_primary: cut_off.upgrade()?.appears_as_primary(),
+                used_memory: resident_bytes,
             })
         });
         Shared {

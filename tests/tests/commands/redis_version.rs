@@ -37,6 +37,12 @@ fn info_in_a_script_describes_the_node_that_runs_it() {
         let policy = "maxmemory_policy:noeviction\r\n";
         assert_says(&info(command, &[]), &[&run_id, &role, policy]);
         assert_says(&info(command, &["Replication", "MEMORY"]), &[&role, policy]);
+        let memory = info(command, &["memory"]);
+        let used = memory
+            .lines()
+            .find_map(|line| line.strip_prefix("used_memory:"));
+        let used: u64 = used.expect(&memory).parse().unwrap();
+        assert!(used > 1 << 20, "{memory}");
         assert!(!info(command, &["server"]).contains(&role));
     }
 }

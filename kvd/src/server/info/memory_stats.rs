@@ -11,25 +11,24 @@ use crate::server::shared::Shared;
 pub(crate) async fn memory_stats(shared: &Shared) -> Reply {
     let keys = read_locally(&*shared.host, &shared.env, count_keys).await;
     let usage = Usage::now();
-    let clients: usize = shared
-        .clients
-        .all()
-        .values()
-        .map(|entry| entry.memory_bytes())
-        .sum();
-    let share = usage.resident_bytes as f64 / usage.resident_peak_bytes.max(1) as f64;
     let fields = [
         (
             "peak.allocated",
             Reply::Int(usage.resident_peak_bytes as i64),
         ),
         ("total.allocated", Reply::Int(usage.resident_bytes as i64)),
-        ("clients.normal", Reply::Int(clients as i64)),
+        ("clients.normal", Reply::Int(clients_bytes(shared) as i64)),
         ("lua.caches", Reply::Int(shared.scripts.heap_bytes() as i64)),
         ("keys.count", Reply::Int(keys.unwrap_or(0) as i64)),
-        ("peak.percentage", Reply::Double(100.0 * share)),
+        ("peak.percentage", Reply::Double(usage.percent_of_peak())),
     ];
     Reply::fields(fields)
+}
+
+/// The buffers and queues of all clients.
+pub(super) fn clients_bytes(shared: &Shared) -> usize {
+    let clients = shared.clients.all();
+    clients.values().map(|entry| entry.memory_bytes()).sum()
 }
 
 fn count_keys(view: &View<'_>) -> Option<u64> {

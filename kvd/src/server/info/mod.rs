@@ -1,4 +1,4 @@
-//! The sections of INFO. docs/operate/monitoring.md lists the fields whose meaning differs from
+//! The sections of INFO. docs/reference/status.md lists the fields whose meaning differs from
 //! Redis's.
 
 mod keyspace;
@@ -16,7 +16,9 @@ use kvd_core::lock::Locked as _;
 use kvd_core::pubsub::Family;
 
 pub(super) use self::keyspace::TtlSamples;
+use self::memory_stats::clients_bytes;
 pub(super) use self::memory_stats::memory_stats;
+pub(super) use self::usage::resident_bytes;
 use self::usage::{Usage, human};
 use super::clients::ClientEntry;
 use super::cluster;
@@ -25,7 +27,7 @@ use super::reads::local::{count_keys, read_locally};
 use super::shared::Shared;
 use crate::metrics::LOG_LINES_DROPPED;
 use crate::metrics::status::Gauges;
-use crate::node::Status;
+use crate::node::{Role, Status};
 
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -70,9 +72,7 @@ impl<'a> Info<'a> {
             ("Memory", Self::memory),
             ("Persistence", Self::persistence),
             ("Stats", Self::stats),
-            ("Replication", |info| {
-                info.fields(cluster::replication(&info.status))
-            }),
+            ("Replication", Self::replication),
             ("CPU", Self::cpu),
             ("Modules", |info| {
                 let lines = kvd_core::command::module_lines(info.shared.host.feature_level());
@@ -178,10 +178,18 @@ impl<'a> Info<'a> {
         let (connected, blocked) = (clients.len(), count(ClientEntry::is_blocked));
         let subscribed = count(|entry| entry.kind() == ClientKind::PubSub);
         let watching = count(|entry| entry.info().watched > 0);
+        let buffers = clients.values().map(|entry| &entry.buffers);
+        let input = buffers
+            .clone()
+            .map(|buffers| buffers.query.load(Relaxed))
+            .max();
+        let output = buffers.map(|buffers| buffers.output.load(Relaxed)).max();
         drop(clients);
         let tracking = shared.host.audience().tracking.noted();
         self.field("connected_clients", connected);
         self.field("maxclients", shared.settings.get().maxclients);
+        self.field("client_recent_max_input_buffer", input.unwrap_or(0));
+        self.field("client_recent_max_output_buffer", output.unwrap_or(0));
         self.field("blocked_clients", blocked);
         self.field("tracking_clients", tracking.clients);
         self.field("pubsub_clients", subscribed);
@@ -205,6 +213,9 @@ impl<'a> Info<'a> {
             self.field(name, bytes);
             self.field(&format!("{name}_human"), human(bytes));
         }
+        let peak_percent = format!("{:.2}%", self.usage.percent_of_peak());
+        self.field("used_memory_peak_perc", peak_percent);
+        self.field("mem_clients_normal", clients_bytes(self.shared));
         let command_limit = admission
             .command_limit()
             .at_level(self.shared.host.feature_level());
@@ -224,6 +235,7 @@ impl<'a> Info<'a> {
         self.field("maxmemory_policy", "noeviction");
         // `used_memory` is the resident size, so the ratio is 1 by definition.
         self.field("mem_fragmentation_ratio", "1.00");
+        self.field("active_defrag_running", 0);
     }
 
     fn persistence(&mut self) {
@@ -231,7 +243,13 @@ impl<'a> Info<'a> {
         self.fields(self.shared.operations.backups.info(self.status.applied));
         self.node_fields(InfoSection::Persistence);
         self.field("aof_enabled", 1);
+        // The log is never rewritten, and no write is acknowledged before its sync.
         self.field("aof_rewrite_in_progress", 0);
+        self.field("aof_rewrite_scheduled", 0);
+        self.field("aof_pending_rewrite", 0);
+        self.field("aof_last_rewrite_time_sec", -1);
+        self.field("aof_current_rewrite_time_sec", -1);
+        self.field("aof_delayed_fsync", 0);
         self.field("aof_last_bgrewrite_status", "ok");
         let writes = if self.status.disk_full { "err" } else { "ok" };
         self.field("aof_last_write_status", writes);
@@ -252,6 +270,12 @@ impl<'a> Info<'a> {
         self.field("instantaneous_input_kbps", kbps(input));
         self.field("instantaneous_output_kbps", kbps(output));
         self.field("rejected_connections", metrics.rejected.load(Relaxed));
+        // SYNC sends a whole file, and PSYNC is always refused.
+        let (files_sent, _) = metrics.outcomes("sync");
+        let (accepted, refused) = metrics.outcomes("psync");
+        self.field("sync_full", files_sent);
+        self.field("sync_partial_ok", accepted);
+        self.field("sync_partial_err", refused);
         self.field("expired_keys", metrics.expired(self.status.expired));
         self.field("evicted_keys", 0);
         self.field("keyspace_hits", metrics.hits.load(Relaxed));
@@ -259,6 +283,9 @@ impl<'a> Info<'a> {
         self.field("pubsub_channels", audience.topics.count(Family::Channel));
         self.field("pubsub_patterns", audience.topics.count(Family::Pattern));
         self.field("pubsubshard_channels", audience.topics.count(Family::Shard));
+        // kvd never forks, and refuses MIGRATE.
+        self.field("latest_fork_usec", 0);
+        self.field("migrate_cached_sockets", 0);
         let tracking = audience.tracking.noted();
         self.field("tracking_total_keys", tracking.keys);
         self.field("tracking_total_items", tracking.items);
@@ -285,9 +312,32 @@ impl<'a> Info<'a> {
         }
     }
 
+    /// The backlog is the Raft log, and its offsets are indexes.
+    fn replication(&mut self) {
+        let settings = self.shared.settings.get();
+        self.fields(cluster::replication(&self.status));
+        if self.status.role != Role::Leader {
+            self.field("slave_repl_offset", self.status.applied);
+        }
+        let purged = self.status.purged;
+        self.field("repl_backlog_active", 1);
+        self.field("repl_backlog_size", settings.max_log_bytes);
+        self.field("repl_backlog_first_byte_offset", purged + 1);
+        self.field(
+            "repl_backlog_histlen",
+            self.status.committed.saturating_sub(purged),
+        );
+    }
+
     fn cpu(&mut self) {
-        self.field("used_cpu_sys", format!("{:.6}", self.usage.system_seconds));
-        self.field("used_cpu_user", format!("{:.6}", self.usage.user_seconds));
+        for (name, seconds) in [
+            ("used_cpu_sys", self.usage.system_seconds),
+            ("used_cpu_user", self.usage.user_seconds),
+            ("used_cpu_sys_children", self.usage.children_system_seconds),
+            ("used_cpu_user_children", self.usage.children_user_seconds),
+        ] {
+            self.field(name, format_args!("{seconds:.6}"));
+        }
     }
 
     fn cluster(&mut self) {

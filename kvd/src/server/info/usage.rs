@@ -12,6 +12,9 @@ pub(super) struct Usage {
     pub(super) machine_bytes: u64,
     pub(super) user_seconds: f64,
     pub(super) system_seconds: f64,
+    /// Of the child processes that have ended. Only a plugin could start one.
+    pub(super) children_user_seconds: f64,
+    pub(super) children_system_seconds: f64,
 }
 
 /// The unit of CPU times in `/proc/self/stat`, the same on every Linux.
@@ -26,6 +29,11 @@ impl Usage {
             &read("/proc/self/stat"),
             &MACHINE,
         )
+    }
+
+    /// The resident size as a percentage of its peak.
+    pub(super) fn percent_of_peak(&self) -> f64 {
+        100.0 * (self.resident_bytes as f64 / self.resident_peak_bytes.max(1) as f64)
     }
 
     fn parse(status: &str, stat: &str, machine: &str) -> Self {
@@ -51,8 +59,15 @@ impl Usage {
             machine_bytes: bytes(machine, "MemTotal:").unwrap_or_default(),
             user_seconds: seconds(11).unwrap_or_default(),
             system_seconds: seconds(12).unwrap_or_default(),
+            children_user_seconds: seconds(13).unwrap_or_default(),
+            children_system_seconds: seconds(14).unwrap_or_default(),
         }
     }
+}
+
+/// The value of `used_memory`.
+pub(in crate::server) fn resident_bytes() -> u64 {
+    Usage::parse(&read("/proc/self/status"), "", "").resident_bytes
 }
 
 /// The start of a file in `/proc`, in one call. Such a file has no size, so `fs::read` needs about ten.
@@ -84,13 +99,15 @@ mod tests {
     #[test]
     fn the_usage_is_read_from_proc() {
         let status = "Name:\tkvd\nVmHWM:\t    2048 kB\nVmRSS:\t    1024 kB\n";
-        let stat = "7 (a ) b) S 1 7 7 0 -1 4194560 100 0 0 0 250 75 0 0 20 0 8 0 100 1 1";
+        let stat = "7 (a ) b) S 1 7 7 0 -1 4194560 100 0 0 0 250 75 50 25 20 0 8 0 100 1 1";
         let machine = "MemTotal:       8388608 kB\nMemFree:         1048576 kB\n";
         let usage = Usage::parse(status, stat, machine);
         assert_eq!(usage.resident_bytes, 1 << 20);
         assert_eq!(usage.resident_peak_bytes, 2 << 20);
         assert_eq!(usage.machine_bytes, 8 << 30);
         assert_eq!((usage.user_seconds, usage.system_seconds), (2.5, 0.75));
+        assert_eq!(usage.children_user_seconds, 0.5);
+        assert_eq!(usage.children_system_seconds, 0.25);
         assert_eq!(Usage::parse("", "", "").resident_bytes, 0);
         if cfg!(target_os = "linux") {
             assert!(Usage::now().resident_bytes > 0);
