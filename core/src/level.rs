@@ -86,6 +86,9 @@ pub const FLUSH_MARKS_LEVEL: u16 = 13;
 /// The steps of a command batch can have senders of their own, and conditions on awaited queues.
 pub const STEP_DETAILS_LEVEL: u16 = 14;
 
+/// The leader's response to forwarded batches has the execution times of their commands.
+pub const COMMAND_TIMES_LEVEL: u16 = 14;
+
 /// A release of Redis whose behaviour kvd follows.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Redis {

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use derive_new::new;
-use kvd_core::level::{CHECKED_FORWARD_LEVEL, STEP_DETAILS_LEVEL, STEPS_LEVEL};
+use kvd_core::level::{CHECKED_FORWARD_LEVEL, COMMAND_TIMES_LEVEL, STEPS_LEVEL};
 use kvd_core::resp::Reply;
 use tokio::time::Instant;
 
@@ -65,7 +65,7 @@ impl ForwardedBatches {
         let _registered = self.attempts.register(&jobs);
         self.queue.push_all(jobs);
         let mut written = Vec::with_capacity(waits.len());
-        let sends_times = self.core.feature_level() >= STEP_DETAILS_LEVEL;
+        let sends_times = self.core.feature_level() >= COMMAND_TIMES_LEVEL;
         let (mut refused, mut unknown) = (false, false);
         // On the wire, index 0 marks a batch that is not in the log; see `forward::outcomes`.
         for (wait, commands) in waits {
