@@ -30,8 +30,7 @@ pub struct Launch {
     pub config: NodeConfig,
     pub tls: Option<Arc<Tls>>,
     pub peers: Box<dyn Listener>,
-    pub clients: ClientListeners,
-    pub http: Option<Listeners>,
+    pub ports: OpenPorts,
     /// Called when CONFIG SET changes `log-level`.
     pub set_log_level: fn(LogLevel),
 }
@@ -40,6 +39,33 @@ pub struct ClientListeners {
     pub plain: Listeners,
     pub tls: Listeners,
     pub sentinel: Listeners,
+}
+
+/// The client and HTTP ports, while they answer for a node that has not started.
+#[derive(Clone)]
+pub struct OpenPorts {
+    lobby: Arc<Lobby>,
+    site: Option<Arc<Site>>,
+}
+
+impl OpenPorts {
+    /// Serves them by tasks of the current runtime, since the start blocks the caller's thread.
+    pub fn serve(
+        config: &NodeConfig,
+        tls: Option<&Arc<Tls>>,
+        clients: ClientListeners,
+        http: Option<Listeners>,
+    ) -> Self {
+        let lobby = Lobby::new(config);
+        clients.serve(&lobby, config, tls);
+        let site = http.map(|listeners| Site::serve(config, tls.cloned(), listeners));
+        OpenPorts { lobby, site }
+    }
+
+    /// Until the node has started, data commands get LOADING instead of waiting for it.
+    pub fn begin_import(&self) {
+        self.lobby.begin_import();
+    }
 }
 
 /// The process around a node: its signals, its log and its supervisor.
@@ -81,13 +107,8 @@ async fn serve(launch: Launch, process: &mut dyn Process) -> Result<(), Error> {
     } = launch;
     let env = components.env.clone();
     let name = components.dir.identity().name.clone();
-    // The replay blocks this thread, so the probes are answered by tasks.
-    let lobby = Lobby::new(&config);
+    let OpenPorts { lobby, site } = launch.ports;
     let client_addrs = open_addrs(&config);
-    launch.clients.serve(&lobby, &config, tls.as_ref());
-    let site = launch
-        .http
-        .map(|listeners| Site::serve(&config, tls.clone(), listeners));
     let node = Node::launch(components, config.values.clone(), launch.peers).await?;
     config.set_name(name);
     let server = RespServer::new(node.clone(), config.reported(), env, launch.set_log_level);

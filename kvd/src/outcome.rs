@@ -79,6 +79,11 @@ pub(crate) fn loading() -> Reply {
     Reply::error("LOADING kvd is replaying committed log entries")
 }
 
+/// Redis's files are being imported. Some clients compare the whole text, so it is Redis's.
+pub(crate) fn importing() -> Reply {
+    Reply::error("LOADING Redis is loading the dataset in memory")
+}
+
 /// A local read would exceed the staleness limit. The text is Redis's for a replica without a
 /// primary.
 pub(crate) fn stale() -> Reply {
@@ -205,6 +210,7 @@ mod tests {
             no_cluster(),
             removed(),
             loading(),
+            importing(),
             stale(),
             disk_full(),
             user_changed(),

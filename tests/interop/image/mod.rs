@@ -4,6 +4,7 @@
 //! entry point as a plain process, whose working directory is the volume.
 
 mod forms;
+mod loading;
 mod saves;
 mod volumes;
 

@@ -2,16 +2,79 @@
 
 use std::io;
 use std::net::SocketAddr;
+use std::sync::Arc;
 
 use kvd::config::NodeConfig;
-use kvd::daemon::{ClientListeners, Listeners};
+use kvd::daemon::{ClientListeners, Listeners, OpenPorts};
 use kvd::env::{Listener, Resolver, SocketFile, Tcp};
 use kvd::exit;
+use kvd::tls::Tls;
 use tokio::runtime::Handle;
 
 use crate::Failed;
 
-pub(crate) fn bind_clients(
+/// The length of the Raft port's accept queue.
+const RAFT_BACKLOG: u32 = 511;
+
+/// The ports for clients and probes. Dropping it removes the file of the unix socket.
+pub(crate) struct BoundPorts {
+    /// Those for clients and for HTTP, until they are served.
+    listeners: Option<(ClientListeners, Option<Listeners>)>,
+    open: Option<OpenPorts>,
+    socket_file: Option<SocketFile>,
+}
+
+impl BoundPorts {
+    /// Binds every TCP address. Also returns the listener for peers.
+    pub(crate) fn bind(
+        resolver: &Resolver,
+        config: &NodeConfig,
+    ) -> Result<(Self, Box<dyn Listener>), Failed> {
+        let backlog = config.values.tcp_backlog;
+        let clients = bind_clients(resolver, config, backlog)?;
+        let raft_addr = &config.values.raft_addr;
+        let mut peers = bind(resolver, raft_addr, "--raft-addr", RAFT_BACKLOG)?;
+        let http = config
+            .http_addr()
+            .map(|addr| bind(resolver, addr, "--http-addr", backlog))
+            .transpose()?;
+        let bound = BoundPorts {
+            listeners: Some((clients, http)),
+            open: None,
+            socket_file: None,
+        };
+        // `localhost` may be two addresses; peers need only one of them.
+        Ok((bound, peers.remove(0)))
+    }
+
+    /// Adds the unix socket, unless the ports are served already. It may lie in the data directory,
+    /// which must exist.
+    pub(crate) fn bind_socket(&mut self, config: &NodeConfig) -> Result<(), Failed> {
+        let (Some((clients, _)), Some((path, permissions))) =
+            (&mut self.listeners, config.unixsocket())
+        else {
+            return Ok(());
+        };
+        let bound = SocketFile::listen(path, permissions, config.values.tcp_backlog);
+        let (file, listener) = Handle::current().block_on(bound).map_err(|error| {
+            Failed::new(exit::ADDRESS, format!("{}: {error}", path.display()))
+                .with_hint(Some("--unixsocket sets this path"))
+        })?;
+        clients.plain.push(listener);
+        self.socket_file = Some(file);
+        Ok(())
+    }
+
+    /// The first call begins to serve the ports.
+    pub(crate) fn serve(&mut self, config: &NodeConfig, tls: Option<&Arc<Tls>>) -> OpenPorts {
+        if let Some((clients, http)) = self.listeners.take() {
+            self.open = Some(OpenPorts::serve(config, tls, clients, http));
+        }
+        self.open.clone().expect("the listeners are served")
+    }
+}
+
+fn bind_clients(
     resolver: &Resolver,
     config: &NodeConfig,
     backlog: u32,
@@ -37,30 +100,8 @@ pub(crate) fn bind_clients(
     })
 }
 
-/// Adds the unix socket, if there is one. It may lie in the data directory, which must exist.
-pub(crate) async fn bind_socket(
-    config: &NodeConfig,
-    listeners: &mut Listeners,
-) -> Result<Option<SocketFile>, Failed> {
-    let Some((path, permissions)) = config.unixsocket() else {
-        return Ok(None);
-    };
-    let bound = SocketFile::listen(path, permissions, config.values.tcp_backlog).await;
-    let (file, listener) = bound.map_err(|error| {
-        Failed::new(exit::ADDRESS, format!("{}: {error}", path.display()))
-            .with_hint(Some("--unixsocket sets this path"))
-    })?;
-    listeners.push(listener);
-    Ok(Some(file))
-}
-
 /// Binds every address of `addr`; a name may have several, and one is enough.
-pub(crate) fn bind(
-    resolver: &Resolver,
-    addr: &str,
-    flag: &str,
-    backlog: u32,
-) -> Result<Listeners, Failed> {
+fn bind(resolver: &Resolver, addr: &str, flag: &str, backlog: u32) -> Result<Listeners, Failed> {
     bind_all(resolver, addr, &[], flag, backlog)
 }
 
@@ -77,8 +118,10 @@ fn bind_all(
         has_several: !others.is_empty(),
         bound: Vec::new(),
     };
-    let others = others.iter().map(|(addr, optional)| (&**addr, *optional));
-    for (addr, is_optional) in [(addr, false)].into_iter().chain(others) {
+    let others = others
+        .iter()
+        .map(|(addr, optional)| (&**addr, *optional, "--bind"));
+    for (addr, is_optional, flag) in [(addr, false, flag)].into_iter().chain(others) {
         let found = Handle::current().block_on(resolver.local_addresses(addr));
         match found.and_then(|addresses| binder.add(addresses)) {
             Ok(()) => {}

@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use kvd::config::{NodeConfig, reachable};
+use kvd::config::{NodeConfig, Values, reachable};
 use kvd::data_dir::DataDir;
 use kvd::exit;
 
@@ -39,6 +39,16 @@ pub(crate) fn check(config: &NodeConfig) -> Result<(), Failed> {
         import_command(config, &file)
     );
     Err(Failed::new(exit::CONFIG, message).with_hint(Some(&hint)))
+}
+
+/// Whether this start may import Redis's files, which can take long.
+pub(crate) fn may_import(values: &Values) -> bool {
+    let directory = &values.directory;
+    let exists = |name: &Path| !name.as_os_str().is_empty() && directory.join(name).exists();
+    values.redis_files
+        && values.bootstrap
+        && (!DataDir::exists(directory) || values.use_data.is_some())
+        && values.redis_layout.names().into_iter().any(exists)
 }
 
 /// The files of a Redis whose configuration gave them other names than this one does.

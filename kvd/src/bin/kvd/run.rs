@@ -5,12 +5,12 @@
 use std::io::ErrorKind;
 use std::sync::Arc;
 
-use kvd::config::NodeConfig;
-use kvd::daemon::{self, Launch};
+use kvd::config::{NodeConfig, Values};
+use kvd::daemon::{self, Launch, OpenPorts};
 use kvd::data_dir::{Birth, DataDir, DataDirError, check_access, is_half_restored, last_replaced};
 use kvd::env::{Env, NodeScope, Random, Resolver, SystemClock, Threads};
 use kvd::exit;
-use kvd::node::{Components, StartError};
+use kvd::node::{Components, OpenEngine, StartError};
 use kvd::raft::log::LogStore;
 use kvd::raft::transport::NoAuth;
 use kvd::tls::{self, Tls};
@@ -18,13 +18,10 @@ use kvd_core::storage::Calls;
 
 use crate::allocator;
 use crate::pid_file::PidFile;
-use crate::ports::{bind, bind_clients, bind_socket};
+use crate::ports::BoundPorts;
 use crate::process::{NodeProcess, exit_on_signal_until_started};
 use crate::secret::ClusterSecrets;
 use crate::{Failed, logging, plugin, redis_data, takeover};
-
-/// The length of the Raft port's accept queue.
-const RAFT_BACKLOG: u32 = 511;
 
 /// Runs a node.
 pub(crate) fn run(node_config: NodeConfig) -> Result<(), Failed> {
@@ -104,24 +101,25 @@ fn serve(
     );
     let check_access =
         || check_access(&config.directory).map_err(|error| Failed::new(exit::IO, error));
-    // No port is bound yet, so no client or probe can take an importing node for a running one.
+    let may_import = redis_data::may_import(config);
     if config.redis_files {
         exit_on_signal_until_started()?;
         check_access()?;
-        takeover::run(config, &birth, &open_engine)?;
+        if !may_import {
+            takeover::run(config, &birth, &open_engine)?;
+        }
     }
     // A slow resolver then costs its delay once, not for each name.
     for addr in config.join_through.iter().chain([&config.raft_addr]) {
         env.net.prefetch(addr);
     }
     // Bind first, so that a second process reports the port conflict rather than the lock.
-    let backlog = config.tcp_backlog;
-    let mut clients = bind_clients(&resolver, &node_config, backlog)?;
-    let mut peers = bind(&resolver, &config.raft_addr, "--raft-addr", RAFT_BACKLOG)?;
-    let http = node_config
-        .http_addr()
-        .map(|addr| bind(&resolver, addr, "--http-addr", backlog))
-        .transpose()?;
+    let (mut bound, peers) = BoundPorts::bind(&resolver, &node_config)?;
+    if may_import {
+        bound.bind_socket(&node_config)?;
+        let ports = bound.serve(&node_config, tls.as_ref());
+        take_over(config, &birth, &open_engine, ports)?;
+    }
     check_access()?;
     let mut dir = DataDir::open(&config.directory, &birth, &env.random).map_err(data_dir_failed)?;
     start_saving_addresses();
@@ -129,7 +127,7 @@ fn serve(
     if node_config.is_set("name") {
         dir.offer_name(&config.name).map_err(data_dir_failed)?;
     }
-    let _socket_file = io_runtime.block_on(bind_socket(&node_config, &mut clients.plain))?;
+    bound.bind_socket(&node_config)?;
     let _pid_file = config.pidfile.as_deref().and_then(PidFile::write);
     let name = dir.identity().name.clone();
     if node_config.is_set("name") && name != config.name {
@@ -181,12 +179,10 @@ fn serve(
     let mut process = NodeProcess::new(tls.clone(), secrets);
     let launch = Launch {
         components,
+        ports: bound.serve(&node_config, tls.as_ref()),
         config: node_config,
         tls,
-        // `localhost` may be two addresses; peers need only one of them.
-        peers: peers.remove(0),
-        clients,
-        http,
+        peers,
         set_log_level: logging::set_level,
     };
     daemon::run(launch, &mut process).map_err(|error| match error {
@@ -194,6 +190,25 @@ fn serve(
         daemon::Error::Process(_) => Failed::new(exit::PANIC, error),
         daemon::Error::Users(_) => Failed::new(exit::CONFIG, error),
     })
+}
+
+/// Runs the takeover while the ports are open, and has them answer as for an import.
+fn take_over(
+    config: &Values,
+    birth: &Birth,
+    open_engine: &OpenEngine,
+    ports: OpenPorts,
+) -> Result<(), Failed> {
+    if !DataDir::exists(&config.directory) {
+        ports.begin_import();
+    }
+    // An existing node stays unless `use-data` is valid, and only its replacement opens an engine.
+    let open_engine = open_engine.clone();
+    let open_for_import: OpenEngine = Arc::new(move |folder| {
+        ports.begin_import();
+        open_engine(folder)
+    });
+    takeover::run(config, birth, &open_for_import)
 }
 
 /// A runtime on a dedicated thread, so that no other work delays it.

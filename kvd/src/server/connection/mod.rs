@@ -116,6 +116,9 @@ impl Connection {
 
     /// Starts with the requests that came during the node's start.
     pub(super) fn after(mut self, early: EarlyInput) -> Self {
+        if let Some(setup) = early.setup {
+            setup.restore(&mut self.session, &self.shared.logins);
+        }
         if !early.login.is_empty() {
             self.output.set_mode(ReplyMode::Skip);
         }

@@ -184,6 +184,13 @@ pub(crate) struct Rejected {
 }
 
 impl Rejected {
+    pub(super) fn by_protected_mode(stream: Stream) -> Self {
+        Rejected {
+            stream,
+            error: DENIED,
+        }
+    }
+
     pub(crate) async fn close(mut self) {
         let send = async {
             self.stream.write_all(self.error).await?;

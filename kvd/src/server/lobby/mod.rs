@@ -2,20 +2,28 @@
 //!
 //! A short start goes unnoticed: clients wait in the accept queue. After a second they are accepted,
 //! and PING gets LOADING, since a probe that hangs would have the node killed. Any other request waits,
-//! and the server takes the connection over with it.
+//! and the server takes the connection over with it. An import takes too long for that, so from its
+//! beginning on no request waits; see [`ImportSession`].
+
+mod import;
+mod logins;
+mod setup;
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Buf as _, BytesMut};
-use kvd_core::command::replicated::acl::{DEFAULT_USER, Declared, PasswordHash, User};
+use kvd_core::command::replicated::acl::DEFAULT_USER;
 use kvd_core::resp::{self, OutputBuffer, Parsed, Protocol, Reply, RequestParser};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, SetOnce};
-use tokio::time::{Instant, sleep_until, timeout};
+use tokio::time::{Instant, timeout, timeout_at};
 
+use self::import::ImportSession;
+use self::logins::ConfiguredLogins;
+use self::setup::EarlySetup;
 use super::RespServer;
-use super::listener::{Acceptor, Port};
+use super::listener::{Acceptor, Port, Rejected, is_loopback};
 use crate::config::{NodeConfig, Values};
 use crate::env::{DescriptorBudget, Listener, Stream};
 use crate::tls::Tls;
@@ -36,8 +44,10 @@ const REPLY_TIME: Duration = Duration::from_secs(5);
 /// The client ports of a node, from its start on.
 pub(crate) struct Lobby {
     settings: Values,
-    users: Vec<Declared>,
+    logins: ConfiguredLogins,
     quiet_until: Instant,
+    /// Set when an import begins.
+    import: SetOnce<()>,
     seats: Arc<Semaphore>,
     server: SetOnce<Arc<Acceptor>>,
 }
@@ -49,6 +59,8 @@ pub(crate) struct EarlyInput {
     pub(super) login: BytesMut,
     /// The requests after it that have had no reply.
     pub(super) unanswered: BytesMut,
+    /// What its requests during an import have set up.
+    pub(super) setup: Option<EarlySetup>,
 }
 
 impl Lobby {
@@ -57,11 +69,18 @@ impl Lobby {
         let seats = config.values.maxclients.min(capacity).max(SEATS_MIN);
         Arc::new(Lobby {
             settings: config.values.clone(),
-            users: config.users.clone(),
+            logins: ConfiguredLogins::new(config),
             quiet_until: Instant::now() + QUIET_START,
+            import: SetOnce::new(),
             seats: Arc::new(Semaphore::new(seats)),
             server: SetOnce::new(),
         })
+    }
+
+    /// From now until the server opens, data commands get LOADING.
+    pub(crate) fn begin_import(&self) {
+        // It may have begun already.
+        let _ = self.import.set(());
     }
 
     /// Hands all listeners and waiting clients to the server.
@@ -85,7 +104,7 @@ impl Lobby {
         };
         let server = loop {
             let next = async {
-                sleep_until(self.quiet_until).await;
+                let _ = timeout_at(self.quiet_until, self.import.wait()).await;
                 let seat = self.seats.clone().acquire_owned().await;
                 (
                     seat.expect("the semaphore is never closed"),
@@ -128,6 +147,17 @@ impl Lobby {
         let server = loop {
             tokio::select! {
                 biased;
+                _ = self.import.wait(), if !port.is_sentinel => {
+                    if self.is_protected_from(&addr) {
+                        return Rejected::by_protected_mode(stream).close().await;
+                    }
+                    let mut session = ImportSession::new(&self.settings, &self.logins);
+                    session.repeat(early.login.split());
+                    let served = session.serve(&mut stream, &mut early.unanswered, self.server.wait());
+                    let Some(setup) = served.await else { return };
+                    early.setup = Some(setup);
+                    break self.server.wait().await;
+                }
                 server = self.server.wait() => break server,
                 read = stream.read_buf(&mut early.unanswered), if reads => {
                     let Ok(1..) = read else { return };
@@ -146,6 +176,10 @@ impl Lobby {
         if let Some(rejected) = server.resume(stream, addr, &port, early) {
             rejected.close().await;
         }
+    }
+
+    fn is_protected_from(&self, client: &str) -> bool {
+        self.settings.protected_mode && !is_loopback(client) && self.logins.open_default().is_some()
     }
 
     /// Replies to the requests of a probe. Returns false at a request that must wait for the server.
@@ -184,14 +218,7 @@ impl Lobby {
             [name, password] => (name, password),
             _ => return false,
         };
-        let hash = PasswordHash::of(password);
-        let admits = |user: &User| user.enabled && user.passwords.contains(&hash);
-        match self.users.iter().find(|one| one.name == name) {
-            Some(declared) => admits(&declared.user),
-            None => {
-                name == DEFAULT_USER
-                    && admits(&User::local_default(self.settings.requirepass.as_deref()))
-            }
-        }
+        let user = self.logins.log_in(name, password);
+        user.is_some_and(|user| !user.nopass)
     }
 }
