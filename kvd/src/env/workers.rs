@@ -164,7 +164,7 @@ impl Workers for Threads {
                     }
                 }
             })
-            .expect("the operating system gives a thread at start");
+            .unwrap_or_else(|error| panic!("cannot start a thread: {error}"));
         wake
     }
 

@@ -8,6 +8,7 @@ use kvd::exit;
 use kvd_core::rdb;
 
 use crate::client::Cause;
+use crate::thread_limit;
 
 pub(crate) type Result<T = (), E = Failed> = std::result::Result<T, E>;
 
@@ -56,8 +57,10 @@ impl Failed {
     }
 
     /// The system refused a thread or an async runtime.
-    pub(crate) fn no_thread(error: io::Error) -> Self {
-        Failed::new(exit::PANIC, format!("cannot start a thread: {error}"))
+    pub(crate) fn no_thread(error: impl Display) -> Self {
+        let message = format!("cannot start a thread: {error}");
+        let hint = thread_limit::is_refusal(&message).then_some(thread_limit::HINT);
+        Failed::new(exit::PANIC, message).with_hint(hint)
     }
 
     /// An error from the RDB decoder at `place`, or one that has only passed through it.

@@ -27,6 +27,7 @@ use tracing_subscriber::{Layer as _, Registry, reload};
 
 use crate::line_queue::LineQueue;
 use crate::plugin::built_in;
+use crate::thread_limit;
 
 /// How long a start waits for the log file to open.
 const OPEN_TIME_MAX: Duration = Duration::from_secs(1);
@@ -71,6 +72,7 @@ pub(crate) fn start(level: LogLevel, format: LogFormat, file: Option<&Path>) -> 
         .with(lines)
         .init();
     exit_on_panic();
+    thread_limit::exit_on_refusal();
     if let Some(path) = file {
         use_file(path)?;
     }

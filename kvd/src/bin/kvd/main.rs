@@ -26,6 +26,7 @@ mod signals;
 mod status;
 mod supervisor;
 mod takeover;
+mod thread_limit;
 
 use kvd::exit;
 
@@ -35,8 +36,9 @@ use self::failed::{Failed, Result};
 fn main() {
     kvd_core::allowance::measure_with(allocator::HEAP);
     kvd_core::storage::overlap_reads_with(kvd::env::READ_THREADS);
+    thread_limit::exit_on_refusal();
     let result = cli::parse().and_then(|invocation| match invocation {
-        Invocation::Node(node) => run::run(*node),
+        Invocation::Node(node) => run::run(*node).map_err(thread_limit::explain),
         Invocation::Command(command) => execute(*command),
     });
     let Err(Failed {

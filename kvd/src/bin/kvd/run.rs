@@ -21,7 +21,7 @@ use crate::pid_file::PidFile;
 use crate::ports::BoundPorts;
 use crate::process::{NodeProcess, exit_on_signal_until_started};
 use crate::secret::ClusterSecrets;
-use crate::{Failed, logging, plugin, redis_data, takeover};
+use crate::{Failed, logging, plugin, redis_data, takeover, thread_limit};
 
 /// Runs a node.
 pub(crate) fn run(node_config: NodeConfig) -> Result<(), Failed> {
@@ -166,6 +166,9 @@ fn serve(
             None => Arc::new(NoAuth),
         },
         fatal: Arc::new(|code, reason| {
+            if thread_limit::is_refusal(reason) {
+                thread_limit::exit(reason);
+            }
             logging::exit_with(code, || match code {
                 exit::CONFIG => {
                     tracing::error!(%reason, "kvd cannot continue, and a restart will not help")

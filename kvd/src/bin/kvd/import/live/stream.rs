@@ -50,7 +50,7 @@ impl Stream {
         )]
         std::thread::Builder::new()
             .spawn(|| link.run())
-            .map_err(|error| Failed::broken("cannot start a thread", error))?;
+            .map_err(Failed::no_thread)?;
         Ok(Stream {
             feed,
             commands,
