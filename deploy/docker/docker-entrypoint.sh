@@ -18,14 +18,6 @@ is_server_argument() {
     esac
 }
 
-# Gives the working directory to Redis's user. It follows no link, and enters no other mount.
-hand_over_directory() {
-    if [ "$PWD" != / ] && [ -z "${SKIP_FIX_PERMS:-}" ]; then
-        find . -xdev ! -user "$redis_id" -exec chown --no-dereference "$redis_id" {} + ||
-            warn "some files in $PWD keep their owner"
-    fi
-}
-
 # The server opens a pipe again if its configuration is `-` or `<(...)`.
 hand_over_pipes() {
     for file in "/proc/$$/fd"/*; do
@@ -42,8 +34,13 @@ run_kvd() {
     export KVD_DEFAULT_NAME="${KVD_DEFAULT_NAME:-$(uname -n)}"
     if [ "$(id -u)" = 0 ] && [ -z "${SKIP_DROP_PRIVS:-}" ]; then
         if setpriv --reuid "$redis_id" --regid "$redis_id" --clear-groups true 2>/dev/null; then
-            hand_over_directory
             hand_over_pipes
+            if [ "$PWD" != / ] && [ -z "${SKIP_FIX_PERMS:-}" ]; then
+                # Only kvd knows which files of the working directory it uses. It gives those to the
+                # user, and gives up root before it starts.
+                export KVD_HAND_OVER_TO="$redis_id"
+                exec kvd "$@"
+            fi
             exec setpriv --reuid "$redis_id" --regid "$redis_id" --clear-groups kvd "$@"
         fi
         warn 'kvd runs as root, because the container may not change its user'
@@ -55,12 +52,16 @@ case ${0##*/} in
     redis-server | valkey-server) run_kvd redis-server "$@" ;;
 esac
 
+# Under this name kvd has the defaults and the syntax of Redis.
+mode=redis-server
+
 case ${1:-} in
     redis-server | valkey-server | */redis-server | */valkey-server) shift ;;
     kvd | */kvd)
         shift
         # Otherwise it is a subcommand.
         is_server_argument "${1:-}" || run_kvd "$@"
+        mode=--redis-defaults
         ;;
     *) is_server_argument "${1:-}" || exec "$@" ;;
 esac
@@ -70,4 +71,4 @@ set -f
 # shellcheck disable=SC2086
 set -- "$@" ${VALKEY_EXTRA_FLAGS:-}
 set +f
-run_kvd redis-server "$@"
+run_kvd "$mode" "$@"

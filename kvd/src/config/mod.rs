@@ -18,6 +18,7 @@
 #[doc(hidden)]
 pub mod address;
 mod archive;
+mod before_reading;
 mod client;
 mod command_limits;
 mod file;
@@ -52,6 +53,8 @@ pub use self::address::{is_loopback, is_wildcard, reachable};
 pub use self::archive::Location as ArchiveLocation;
 pub(crate) use self::archive::{ArchiveSettings, QUERY_REFUSED};
 #[doc(hidden)]
+pub use self::before_reading::before_reading;
+#[doc(hidden)]
 pub use self::client::NodeAccess;
 pub(crate) use self::command_limits::SizeLimit;
 pub use self::flags::{node_flags, rewrite_arguments};
@@ -65,7 +68,7 @@ pub use self::policy::{
     ConfigLimits, DebugCommand, LogFormat, LogLevel, ReadLevel, RedirectMode, entry_bytes_within,
 };
 #[doc(hidden)]
-pub use self::redis::RedisLayout;
+pub use self::redis::{BareWord, RedisLayout, WordPlace, is_secret_flag};
 pub use self::resolved::{NodeConfig, default_name};
 pub(crate) use self::setting::Setting;
 pub use self::sources::Sources;

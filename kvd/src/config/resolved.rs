@@ -7,10 +7,11 @@ use kvd_core::command::replicated::acl::Declared;
 
 use super::address::{is_off, join, split};
 use super::sources::Merged;
+use super::syntax::Form;
 use super::text_file::read_password;
 use super::{
-    ConfigError, ConfigLimits, ELECTION_TIMEOUT, HEARTBEAT, LogFormat, RaftTls, Released, Sources,
-    Values, engine_option, is_loopback, members, reachable, repeatable, tls, users,
+    ConfigError, ConfigLimits, ELECTION_TIMEOUT, HEARTBEAT, LogFormat, RaftTls, Released, Setting,
+    Sources, Values, engine_option, is_loopback, members, reachable, repeatable, tls, users,
 };
 
 /// All settings of a node and its server.
@@ -164,6 +165,14 @@ impl Values {
             )
         };
         hosts.map(addr).collect()
+    }
+
+    /// The files and folders that the settings name.
+    pub fn paths(&self) -> impl Iterator<Item = PathBuf> {
+        let settings = Setting::all().iter();
+        let settings = settings.filter(|setting| matches!(setting.form, Form::Path(_)));
+        let texts = settings.map(|setting| setting.show(self));
+        texts.filter(|text| !text.is_empty()).map(PathBuf::from)
     }
 
     /// The address to advertise for a client port. Of several hosts, one that other machines can reach

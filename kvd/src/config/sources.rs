@@ -3,10 +3,10 @@
 use std::ffi::{OsStr, OsString};
 use std::path::{Path, PathBuf};
 
-use super::redis::{self, Directive, Translation};
+use super::redis::{self, BareWord, Directive, Translation};
 use super::setting::Attribute;
 use super::syntax::Form;
-use super::{ConfigError, Setting, TextFile, Values, file};
+use super::{ConfigError, Setting, TextFile, Values, file, parse_bool};
 
 /// Unparsed settings, to be passed to [`NodeConfig::load`](super::NodeConfig::load).
 #[derive(Debug, Default)]
@@ -19,8 +19,19 @@ pub struct Sources {
     defaults: Vec<Assignment>,
     /// Redis's defaults apply even without a redis.conf.
     pub(super) as_redis: bool,
+    pub(super) has_redis_syntax: bool,
+    pub(super) bare_words: Vec<BareWord>,
     file: Option<PathBuf>,
+    /// It is kept, because the file or one of its includes may be a pipe.
+    file_layer: Option<FileLayer>,
     warnings: Vec<String>,
+}
+
+/// What the configuration file and Redis's own flags give.
+#[derive(Debug, Default)]
+struct FileLayer {
+    assignments: Vec<Assignment>,
+    redis: Translation,
 }
 
 /// One setting as one source gave it.
@@ -91,7 +102,8 @@ impl Sources {
             let Some(name) = upper.strip_prefix("KVD_") else {
                 continue;
             };
-            if variable == "KVD_PLUGIN_PATH" || is_service_link(&variable, &value) {
+            let is_no_setting = matches!(&*variable, "KVD_PLUGIN_PATH" | "KVD_HAND_OVER_TO");
+            if is_no_setting || is_service_link(&variable, &value) {
                 continue;
             }
             if variable == "KVD_CONFIG" {
@@ -130,38 +142,75 @@ impl Sources {
         }
     }
 
-    pub(super) fn merge(mut self) -> Result<Merged, ConfigError> {
-        let Some(path) = self.file.take() else {
-            return self.merge_with(None);
+    /// Whether `redis-files` will be on, given the value of that flag. This reads the file, so its
+    /// name and the environment must be known.
+    #[doc(hidden)]
+    pub fn has_redis_files(&mut self, flag: Option<&OsStr>) -> Result<bool, ConfigError> {
+        self.read_file()?;
+        let file = self.file_layer.iter().flat_map(|layer| &layer.assignments);
+        let assignments = self.defaults.iter().chain(file).chain(&self.environment);
+        let given = assignments.filter(|one| one.setting.name == "redis-files");
+        let values = given.flat_map(|one| &one.items).map(OsString::as_os_str);
+        let value = values.chain(flag).next_back();
+        Ok(value.and_then(OsStr::to_str).and_then(parse_bool) == Some(true))
+    }
+
+    fn read_file(&mut self) -> Result<(), ConfigError> {
+        if self.file_layer.is_some() {
+            return Ok(());
+        }
+        let Some(path) = self.file.clone() else {
+            return self.parse_file(None);
         };
         let text = TextFile::read_config(&path)
             .map_err(|reason| ConfigError(format!("config {}: {reason}", path.display())))?;
-        let mut merged = self.merge_with(Some((&path, &text)))?;
-        merged.file = Some(path);
-        Ok(merged)
+        self.parse_file(Some((&path, &text)))
     }
 
-    /// Merges the sources with a configuration file, given as its path and contents.
-    pub(super) fn merge_with(self, file: Option<(&Path, &str)>) -> Result<Merged, ConfigError> {
-        let Sources {
-            flags,
-            directives,
-            mut environment,
-            defaults,
-            mut as_redis,
-            mut warnings,
-            ..
-        } = self;
-        let (mut file, lines) = match file {
+    fn parse_file(&mut self, file: Option<(&Path, &str)>) -> Result<(), ConfigError> {
+        let (mut assignments, lines) = match file {
             Some((path, text)) if file::is_redis_conf(path, text) => {
-                as_redis = true;
+                self.as_redis = true;
                 (Vec::new(), redis::parse(path, text)?)
             }
             Some((path, text)) => (file::parse(path, text)?, Vec::new()),
             None => Default::default(),
         };
-        let mut redis = Translation::new(lines, directives)?;
-        file.append(&mut redis.assignments);
+        let mut redis = Translation::new(lines, std::mem::take(&mut self.directives))?;
+        assignments.append(&mut redis.assignments);
+        self.file_layer = Some(FileLayer { assignments, redis });
+        Ok(())
+    }
+
+    pub(super) fn merge(mut self) -> Result<Merged, ConfigError> {
+        self.read_file()?;
+        let file = self.file.take();
+        Ok(Merged {
+            file,
+            ..self.merge_layers()?
+        })
+    }
+
+    /// Merges the sources with a configuration file, given as its path and contents.
+    pub(super) fn merge_with(mut self, file: Option<(&Path, &str)>) -> Result<Merged, ConfigError> {
+        self.parse_file(file)?;
+        self.merge_layers()
+    }
+
+    fn merge_layers(self) -> Result<Merged, ConfigError> {
+        let Sources {
+            flags,
+            mut environment,
+            defaults,
+            as_redis,
+            file_layer,
+            mut warnings,
+            ..
+        } = self;
+        let FileLayer {
+            assignments: file,
+            redis,
+        } = file_layer.unwrap_or_default();
         // An overridden value is not parsed, so a flag can correct an invalid variable.
         environment.retain(|low| !low.is_overridden_by(&flags));
         // Version 0.1.0 ignored KVD_DIR and its like. A start script that uses such a name for its own

@@ -5,6 +5,7 @@ use std::io::{self, Read as _};
 use std::path::Path;
 
 use super::ConfigError;
+use super::before_reading::prepare_reading;
 
 /// Bounds the memory used when the path names a device or a data file by mistake.
 const BYTES_MAX: u64 = 16 << 20;
@@ -19,6 +20,7 @@ impl TextFile {
     ///
     /// The file cannot be read, or is larger than 16 MiB.
     pub fn read(path: &Path) -> io::Result<Self> {
+        prepare_reading(path);
         let mut bytes = Vec::new();
         File::open(path)?
             .take(BYTES_MAX + 1)

@@ -472,7 +472,8 @@ impl DataDir {
 }
 
 /// Whether a node may have a file or folder of this name in its data directory.
-pub(crate) fn is_reserved(name: &Path) -> bool {
+#[doc(hidden)]
+pub fn is_reserved(name: &Path) -> bool {
     let others = ["LOCK", "ADDRESSES", "backups", staging::FOLDER];
     let mut names = replace::NAMES.iter().chain(&others);
     names.any(|reserved| name == *reserved) || name == replace::MARKER

@@ -5,8 +5,10 @@
 
 mod forms;
 mod loading;
+mod owners;
 mod saves;
 mod volumes;
+mod words;
 
 use std::fs::{self, File, Permissions};
 use std::os::unix::fs::{PermissionsExt as _, symlink};

@@ -4,12 +4,11 @@ use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 
 use clap::error::ErrorKind;
-use clap::{FromArgMatches as _, Subcommand};
+use clap::{ArgMatches, FromArgMatches as _, Subcommand};
 use clap_complete::Shell;
 use kvd::config::{
     self, BackendCommand, EngineFlags, LogCommand, NodeConfig, RecoverFlags, Sources,
 };
-use kvd::data_dir::DataDir;
 use kvd::exit;
 
 use crate::dev::DevFlags;
@@ -22,7 +21,7 @@ use crate::maintenance::{
 use crate::plugin::PluginCommand;
 use crate::shard::ShardFlags;
 use crate::status::StatusFlags;
-use crate::{Failed, bare_words, output};
+use crate::{Failed, bare_words, output, stray_words};
 
 const AFTER_HELP: &str = "\
 Without a command, kvd runs a node. Each of its flags --some-name is also the environment variable \
@@ -36,7 +35,7 @@ Sizes and durations take units: 64mb, 1GiB, 250ms, 5s, 2h.";
 /// A parsed command line.
 pub(crate) enum Invocation {
     Node(Box<NodeConfig>),
-    Command(Box<Command>),
+    Command(Box<Command>, ArgMatches),
 }
 
 #[derive(Debug, Subcommand)]
@@ -150,17 +149,23 @@ pub(crate) fn definition() -> clap::Command {
 }
 
 /// Parses the process's arguments and, for a node, its environment and configuration file.
-pub(crate) fn parse() -> Result<Invocation, Failed> {
+pub(crate) fn parse(given: &[OsString]) -> Result<Invocation, Failed> {
     let usage = |error| Failed::new(exit::USAGE, error);
     let (definition, mut sources) = (definition(), Sources::default());
-    let mut args = Vec::from_iter(std::env::args_os());
+    let mut args = given.to_vec();
     bare_words::remove_program_name(&mut args);
     bare_words::prefer_data_directory(&mut args);
     let is_command = |word: &OsString| word == "help" || definition.find_subcommand(word).is_some();
+    let mut warnings = Vec::new();
     if !args.get(1).is_some_and(is_command) {
+        sources.read_environment(std::env::vars_os());
         args = sources
-            .take_redis_arguments(args, DataDir::exists)
+            .take_redis_arguments(args, stray_words::holds_node)
             .map_err(usage)?;
+        if has_words_and_redis_files(&args, &mut sources).map_err(usage)? {
+            let is_redis_syntax = sources.has_redis_syntax();
+            warnings = stray_words::resolve(&mut args, sources.bare_words(), is_redis_syntax)?;
+        }
     }
     let (typed, mut args) = (args.clone(), config::rewrite_arguments(args));
     // `kvd shard` has none of a node's switches, and its last words must keep their number.
@@ -176,15 +181,13 @@ pub(crate) fn parse() -> Result<Invocation, Failed> {
         if let Command::Shard(flags) = &mut command {
             flags.restore_words(&typed);
         }
-        return Ok(Invocation::Command(Box::new(command)));
+        return Ok(Invocation::Command(Box::new(command), matches));
     }
     sources.read_flags(&matches).map_err(usage)?;
-    sources.read_environment(std::env::vars_os());
-    let mut warning = None;
     match (matches.get_one::<OsString>("directory"), also_directory) {
         (Some(directory), _) => bare_words::check_directory(Path::new(directory))?,
         (None, Some(word)) if !matches.contains_id("dir") => {
-            warning = Some(format!(
+            warnings.push(format!(
                 "'{word}' is used both as a switch's value and as the existing data directory \
                  ./{word}; name the directory with --dir"
             ));
@@ -193,8 +196,32 @@ pub(crate) fn parse() -> Result<Invocation, Failed> {
         (None, _) => {}
     }
     let mut node = NodeConfig::load(sources).map_err(usage)?;
-    node.warnings.extend(warning);
+    node.warnings.extend(warnings);
     Ok(Invocation::Node(Box::new(node)))
+}
+
+/// Whether the bare words of a node's command line need [`stray_words`].
+fn has_words_and_redis_files(
+    args: &[OsString],
+    sources: &mut Sources,
+) -> Result<bool, config::ConfigError> {
+    let words = sources.bare_words().iter();
+    let indexes: Vec<_> = words.map(|word| word.index).collect();
+    if indexes.is_empty() {
+        return Ok(false);
+    }
+    let definition = definition();
+    let mut flags = config::rewrite_arguments(stray_words::without(args, &indexes));
+    bare_words::attach_switch_values(&mut flags, &definition);
+    // The caller reports the error, when it parses the whole line.
+    let Ok(matches) = definition.try_get_matches_from(flags) else {
+        return Ok(false);
+    };
+    if let Some(file) = matches.get_one::<PathBuf>("config") {
+        sources.set_file(file);
+    }
+    let flag = matches.get_raw("redis-files").and_then(Iterator::last);
+    sources.has_redis_files(flag)
 }
 
 /// Reduces clap's error to one line and a hint. For help and version, prints them and exits.

@@ -13,10 +13,12 @@ mod line_queue;
 mod logging;
 mod maintenance;
 mod output;
+mod ownership;
 mod partial_file;
 mod pid_file;
 mod plugin;
 mod ports;
+mod privileges;
 mod process;
 mod redis_data;
 mod run;
@@ -24,6 +26,7 @@ mod secret;
 mod shard;
 mod signals;
 mod status;
+mod stray_words;
 mod supervisor;
 mod takeover;
 mod thread_limit;
@@ -37,9 +40,9 @@ fn main() {
     kvd_core::allowance::measure_with(allocator::HEAP);
     kvd_core::storage::overlap_reads_with(kvd::env::READ_THREADS);
     thread_limit::exit_on_refusal();
-    let result = cli::parse().and_then(|invocation| match invocation {
+    let result = prepare().and_then(|invocation| match invocation {
         Invocation::Node(node) => run::run(*node).map_err(thread_limit::explain),
-        Invocation::Command(command) => execute(*command),
+        Invocation::Command(command, _) => execute(*command),
     });
     let Err(Failed {
         code,
@@ -53,6 +56,20 @@ fn main() {
     // Without a writer thread the message is written directly.
     let _ = logging::detach_stderr();
     logging::exit_with(code, || logging::print_failure(&message, hint.as_deref()));
+}
+
+/// Reads the command line, and leaves the process with the user and the files that it is to have.
+fn prepare() -> Result<Invocation> {
+    let args: Vec<_> = std::env::args_os().collect();
+    privileges::become_user()?;
+    ownership::prepare(&args);
+    let invocation = cli::parse(&args)?;
+    match &invocation {
+        Invocation::Node(node) => ownership::hand_over_to_node(&node.values),
+        Invocation::Command(_, matches) => ownership::hand_over_to_tool(matches),
+    }
+    privileges::give_up_root()?;
+    Ok(invocation)
 }
 
 fn execute(command: Command) -> Result<(), Failed> {

@@ -8,15 +8,58 @@ use std::ffi::{OsStr, OsString};
 use std::net::IpAddr;
 use std::path::Path;
 
-use super::directives::{is_directive, similar, takes_several};
+use super::directives::{is_directive, is_secret_flag, similar, takes_several};
 use super::{Directive, split_line};
 use crate::config::setting::Attribute;
-use crate::config::{ConfigError, Setting, Sources};
+use crate::config::{ConfigError, Setting, Sources, parse_bool};
 
 /// Under these names, kvd starts with Redis's defaults.
 const SERVERS: [&str; 2] = ["redis-server", "valkey-server"];
 
+/// As the first argument, it selects those defaults without Redis's syntax.
+const DEFAULTS_FLAG: &str = "--redis-defaults";
+
+/// An argument that is no flag, no flag's value and no configuration file. In kvd's syntax it is the
+/// data directory.
+#[derive(Debug, Clone)]
+pub struct BareWord {
+    /// Its position in the result of [`Sources::take_redis_arguments`].
+    pub index: usize,
+    /// What it follows.
+    pub place: WordPlace,
+}
+
+/// Where a [`BareWord`] stands, which decides what Redis makes of it.
+#[derive(Debug, Clone)]
+pub enum WordPlace {
+    /// It is the first argument.
+    First,
+    /// It follows the hosts of the `--bind` that has this position.
+    AfterBind(usize),
+    /// It follows the value of another flag.
+    AfterFlag {
+        /// The flag, without its dashes.
+        name: String,
+        /// Whether the value must stay out of messages.
+        is_secret: bool,
+    },
+    /// It follows a configuration file, a switch or a first word.
+    Elsewhere,
+}
+
 impl Sources {
+    /// The bare words that [`Self::take_redis_arguments`] has left.
+    #[doc(hidden)]
+    pub fn bare_words(&self) -> &[BareWord] {
+        &self.bare_words
+    }
+
+    /// Whether the program was called by the name of Redis's server.
+    #[doc(hidden)]
+    pub fn has_redis_syntax(&self) -> bool {
+        self.has_redis_syntax
+    }
+
     /// Takes a configuration file and Redis's own flags from a node's arguments, of which the first
     /// is the program, and returns the others. `is_data_directory` recognizes an existing one.
     #[doc(hidden)]
@@ -29,37 +72,51 @@ impl Sources {
         let mut kept = Vec::from_iter(args.pop_front());
         // The command of a container may start with the program's name.
         let is_program = |word: &mut OsString| is_server(word) && !is_data_directory(word.as_ref());
-        self.as_redis =
+        self.has_redis_syntax =
             kept.iter().any(|name| is_server(name)) | args.pop_front_if(is_program).is_some();
+        self.as_redis =
+            self.has_redis_syntax | args.pop_front_if(|arg| arg == DEFAULTS_FLAG).is_some();
+        let mut next_place = WordPlace::First;
         while let Some(arg) = args.pop_front() {
+            let place = std::mem::replace(&mut next_place, WordPlace::Elsewhere);
             if arg == "--" {
                 kept.push(arg);
                 kept.extend(args);
                 break;
             }
             if let Some(flag) = arg.to_str().and_then(flag_text) {
-                self.take_flag(flag, &arg, &mut args, &mut kept)?;
+                next_place = self.take_flag(flag, &arg, &mut args, &mut kept)?;
             } else if arg == "-" && !is_data_directory(arg.as_ref()) {
                 kept.push("--config=/dev/stdin".into());
             } else if arg == "-v" && self.as_redis {
                 kept.push("--version".into());
             } else if is_configuration(arg.as_ref()) {
                 kept.push(attached("config", &arg));
+            } else if is_short_flag(&arg) {
+                let takes_value = arg == "-p";
+                kept.push(arg);
+                kept.extend(args.pop_front_if(|_| takes_value));
+                next_place = after("port");
             } else {
+                if !matches!(place, WordPlace::First) {
+                    next_place = place.clone();
+                }
+                let index = kept.len();
+                self.bare_words.push(BareWord { index, place });
                 kept.push(arg);
             }
         }
         Ok(kept)
     }
 
-    /// `flag` is `arg` without its dashes.
+    /// `flag` is `arg` without its dashes. Returns the place of a word that follows its values.
     fn take_flag(
         &mut self,
         flag: &str,
         arg: &OsStr,
         rest: &mut VecDeque<OsString>,
         kept: &mut Vec<OsString>,
-    ) -> Result<(), ConfigError> {
+    ) -> Result<WordPlace, ConfigError> {
         let (given, tail) = flag.split_at(flag.find(['=', ' ']).unwrap_or(flag.len()));
         let name = given.to_ascii_lowercase().replace('_', "-");
         let mut values = match tail.strip_prefix('=') {
@@ -77,7 +134,7 @@ impl Sources {
                 )));
             }
             kept.push(arg.to_owned());
-            return Ok(());
+            return Ok(WordPlace::Elsewhere);
         }
         if tail.is_empty() && !is_switch {
             // A password or an optional address may start with a dash.
@@ -98,6 +155,13 @@ impl Sources {
                 values.extend(rest.pop_front());
             }
         }
+        let place = if is_switch {
+            WordPlace::Elsewhere
+        } else if name == "bind" && !values.is_empty() {
+            WordPlace::AfterBind(kept.len())
+        } else {
+            after(&name)
+        };
         if is_directive {
             self.directives.push(Directive {
                 name,
@@ -106,11 +170,25 @@ impl Sources {
             });
         } else if values.is_empty() {
             kept.push(arg.to_owned());
+            let is_value = |word: &mut OsString| word.to_str().and_then(parse_bool).is_some();
+            kept.extend(rest.pop_front_if(|word| is_switch && is_value(word)));
         } else {
             kept.push(attached(&name, &values.join(" ".as_ref())));
         }
-        Ok(())
+        Ok(place)
     }
+}
+
+fn after(flag: &str) -> WordPlace {
+    WordPlace::AfterFlag {
+        name: flag.to_owned(),
+        is_secret: is_secret_flag(flag),
+    }
+}
+
+/// Such as `-h` or `-p7000`, once long flags are ruled out.
+fn is_short_flag(word: &OsStr) -> bool {
+    matches!(word.as_encoded_bytes(), [b'-', letter, ..] if letter.is_ascii_alphabetic())
 }
 
 fn is_server(program: &OsStr) -> bool {

@@ -1,5 +1,6 @@
 //! What each directive of Redis 2.8 to 8.8 and Valkey 9.1 means to kvd, unless it is a setting.
 
+use crate::config::setting::Attribute;
 use crate::config::{InertParameters, Setting};
 
 /// How a directive is treated.
@@ -233,6 +234,14 @@ pub(super) fn treatment(name: &str) -> Option<Treatment> {
 /// Whether Redis has this directive, in any letter case, and kvd no setting of that name.
 pub(in crate::config) fn is_directive(name: &str) -> bool {
     Setting::find(name).is_none() && treatment(&name.to_ascii_lowercase()).is_some()
+}
+
+/// Whether the values of a node's flag, whose name is in lower case, may hold a secret.
+pub fn is_secret_flag(name: &str) -> bool {
+    let directives = "hash-seed masterauth primaryauth tls-client-key-file-pass tls-key-file-pass \
+        user";
+    directives.split(' ').any(|known| known == name)
+        || Setting::find(name).is_some_and(|setting| setting.is(&Attribute::Secret))
 }
 
 /// Whether a directive may have several arguments.

@@ -15,7 +15,9 @@ mod translate;
 
 use std::ffi::OsString;
 
+pub use self::arguments::{BareWord, WordPlace};
 pub(super) use self::directives::is_directive;
+pub use self::directives::is_secret_flag;
 pub use self::layout::RedisLayout;
 pub(super) use self::reader::{parse, split_line};
 pub(super) use self::translate::{Translation, defaults};

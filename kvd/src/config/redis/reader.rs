@@ -8,6 +8,7 @@ use kvd_core::resp::glob;
 use kvd_core::resp::parser::split_words;
 
 use super::Directive;
+use crate::config::before_reading::prepare_reading;
 use crate::config::{ConfigError, TextFile};
 
 /// Files may include each other repeatedly without a cycle, so these bound the work.
@@ -130,13 +131,19 @@ fn matching(base: &Path, pattern: &Path) -> Vec<PathBuf> {
                 && glob::matches(wanted.as_bytes(), name, false)
         };
         let children = |parent: &PathBuf| {
-            let entries = Path::new(".").join(parent).read_dir();
+            let folder = Path::new(".").join(parent);
+            if folder.read_dir().is_err() {
+                prepare_reading(&folder);
+            }
+            let entries = folder.read_dir();
             let names = entries.into_iter().flatten().flatten();
             let names = names.map(|entry| entry.file_name()).filter(is_match);
             Vec::from_iter(names.map(|name| parent.join(name)))
         };
         paths = paths.iter().flat_map(children).collect();
     }
+    let hidden = paths.iter().filter(|path| !path.exists());
+    hidden.for_each(|path| prepare_reading(path));
     paths.retain(|path| path.exists() && !path.is_dir());
     paths.sort();
     paths

@@ -22,7 +22,7 @@ const RAFT_PORT_OFFSET: u16 = 10_000;
 const REFUSALS_MAX: usize = 5;
 
 /// What a list of directives amounts to. As in Redis, the last one of a name counts.
-#[derive(Default)]
+#[derive(Debug, Default)]
 pub(in crate::config) struct Translation {
     pub(in crate::config) assignments: Vec<Assignment>,
     pub(in crate::config) users: Vec<Directive>,
