@@ -6,6 +6,7 @@
 mod forms;
 mod loading;
 mod owners;
+mod process;
 mod saves;
 mod volumes;
 mod words;

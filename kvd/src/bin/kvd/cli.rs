@@ -21,7 +21,7 @@ use crate::maintenance::{
 use crate::plugin::PluginCommand;
 use crate::shard::ShardFlags;
 use crate::status::StatusFlags;
-use crate::{Failed, bare_words, output, stray_words};
+use crate::{Failed, bare_words, foreign_variables, output, stray_words};
 
 const AFTER_HELP: &str = "\
 Without a command, kvd runs a node. Each of its flags --some-name is also the environment variable \
@@ -148,6 +148,14 @@ pub(crate) fn definition() -> clap::Command {
         .after_help(AFTER_HELP)
 }
 
+/// Whether a command line has no subcommand where one can stand.
+pub(crate) fn is_for_node(args: &[OsString]) -> bool {
+    let first = args.iter().skip(1).find(|word| *word != "kvd");
+    !first
+        .and_then(|word| word.to_str())
+        .is_some_and(Command::has_subcommand)
+}
+
 /// Parses the process's arguments and, for a node, its environment and configuration file.
 pub(crate) fn parse(given: &[OsString]) -> Result<Invocation, Failed> {
     let usage = |error| Failed::new(exit::USAGE, error);
@@ -195,8 +203,13 @@ pub(crate) fn parse(given: &[OsString]) -> Result<Invocation, Failed> {
         }
         (None, _) => {}
     }
+    let is_redis_syntax = sources.has_redis_syntax();
     let mut node = NodeConfig::load(sources).map_err(usage)?;
     node.warnings.extend(warnings);
+    if is_redis_syntax || node.values.redis_files {
+        node.warnings
+            .extend(foreign_variables::warnings(given, &node.values));
+    }
     Ok(Invocation::Node(Box::new(node)))
 }
 

@@ -7,6 +7,7 @@ mod client;
 mod dev;
 mod export;
 mod failed;
+mod foreign_variables;
 mod health;
 mod import;
 mod line_queue;
@@ -20,6 +21,7 @@ mod plugin;
 mod ports;
 mod privileges;
 mod process;
+mod process_list;
 mod redis_data;
 mod run;
 mod secret;
@@ -61,6 +63,7 @@ fn main() {
 /// Reads the command line, and leaves the process with the user and the files that it is to have.
 fn prepare() -> Result<Invocation> {
     let args: Vec<_> = std::env::args_os().collect();
+    process_list::hide_secrets(&args, cli::is_for_node(&args));
     privileges::become_user()?;
     ownership::prepare(&args);
     let invocation = cli::parse(&args)?;
