@@ -19,19 +19,22 @@ COPY --from=build /stage /usr/local
 
 # Takes the place of the official images of Redis and Valkey.
 FROM base AS redis
-# Those images' user owns existing volumes. Any other `user:` can write to a new one.
+# Those images' user owns existing volumes. Any other `user:` can write to a new one, and to
+# Valkey's folder for a socket.
 RUN groupadd --gid 999 redis \
     && useradd --system --uid 999 --gid 999 --home-dir /data redis \
     && groupadd --gid 999 --non-unique valkey \
     && useradd --system --uid 999 --gid 999 --non-unique --home-dir /data valkey \
-    && install -d -o redis -g redis -m 1777 /data
+    && install -d -o redis -g redis -m 1777 /data /run/valkey
 # Debian 12 has the client of Redis 7.0, under the BSD licence. The package's folders go, so that a
 # conf file which names them fails as with the official images, and stores nothing outside a volume.
 RUN apt-get update \
     && apt-get install --yes --no-install-recommends redis-tools \
     && rm -r /var/lib/apt/lists/* /var/lib/redis /var/log/redis
 COPY deploy/docker/docker-entrypoint.sh /usr/local/bin/
-RUN ln -s docker-entrypoint.sh /usr/local/bin/redis-server \
+# The copy has the mode that the clone's umask has left.
+RUN chmod 755 /usr/local/bin/docker-entrypoint.sh \
+    && ln -s docker-entrypoint.sh /usr/local/bin/redis-server \
     && ln -s docker-entrypoint.sh /usr/local/bin/valkey-server \
     && ln -s /usr/bin/redis-cli /usr/local/bin/redis-cli \
     && ln -s /usr/bin/redis-cli /usr/local/bin/valkey-cli
