@@ -20,7 +20,7 @@ pub(crate) fn encode(view: &View<'_>, key: &[u8], out: &mut Output<'_>) -> Resul
 }
 
 /// Redis and Valkey encode TTLs of hash fields differently, and neither reads the other's.
-#[derive(Debug, Clone, Copy, Default)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum Dialect {
     #[default]
     Redis,
@@ -55,6 +55,7 @@ impl Encoder<'_, '_> {
             }
             Some(Kind::Json) => {
                 self.begin(format::MODULE)?;
+                self.out.has_documents = true;
                 view.document(key, |text| document::write(text, self.out))?
                     .transpose()?;
             }
@@ -64,6 +65,7 @@ impl Encoder<'_, '_> {
             Some(Kind::SortedSet) => self.sorted_set(&SortedSet::open(view, key)?)?,
             Some(Kind::Stream) => {
                 self.begin(match self.out.revision {
+                    Revision::Original => format::ORIGINAL_STREAM,
                     Revision::Producers => format::STREAM_WITH_PRODUCERS,
                     _ => format::STREAM,
                 })?;

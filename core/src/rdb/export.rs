@@ -6,18 +6,19 @@
 //! ```
 
 use std::cell::Cell;
-use std::io::{BufWriter, Write};
-use std::{fmt, io};
+use std::io::{self, BufWriter, Write};
 
 use crc::{Digest, Table};
 
 pub use super::encode::Dialect;
 use super::encode::Encoder;
-use super::format::{CRC, FIELD_EXPIRY_VERSION, Revision, VALKEY_VERSION, VERSION};
+use super::format::{CRC, OLDEST_VERSION, Revision, VALKEY_VERSION, VERSION};
 use super::libraries::LIBRARY;
-use super::{Output, Result};
-use crate::keyspace::View;
+use super::server::{SERVER_FIELD, Server};
+pub use super::summary::Summary;
+use super::{Error, Output, Result};
 use crate::keyspace::libraries::library_codes;
+use crate::keyspace::{Kind, RecordMeta, View};
 use crate::level::Redis;
 use crate::rdb::quoted;
 
@@ -43,56 +44,50 @@ pub struct Options {
     pub short_backlens: bool,
     /// The client would take the file for the whole cluster's, so a shard must refuse it.
     pub needs_all_slots: bool,
+    pub readers: Readers,
+}
+
+impl Options {
+    /// Everything, for this server; or else for as many as can have it all.
+    pub fn for_server(server: Option<Server>) -> Self {
+        Options {
+            dialect: server.map_or(Dialect::Redis, |server| server.dialect),
+            short_backlens: server.is_some_and(Server::has_short_backlens),
+            readers: server.map_or(Readers::Oldest, Readers::Server),
+            ..Options::default()
+        }
+    }
+}
+
+/// The servers that are to load a file. Functions and TTLs of fields raise its version for all of them,
+/// since a server should rather refuse a file than start without some of the data.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub enum Readers {
+    /// Redis 7.0 and later, and Valkey.
+    #[default]
+    Current,
+    /// Redis 5 and 6 as well. Their streams lack counters, so the write fails at the first stream;
+    /// see [`has_met_stream`].
+    Oldest,
+    /// This one. For Redis 5 and 6 the counters of streams are left out.
+    Server(Server),
+}
+
+#[derive(Debug, thiserror::Error)]
+#[error("a stream would lose its counters")]
+struct StreamMet;
+
+/// Whether a write for [`Readers::Oldest`] has failed only because there is a stream.
+pub fn has_met_stream(error: &io::Error) -> bool {
+    let cause = error.get_ref().and_then(|cause| cause.downcast_ref());
+    let Some(Error::Io(error)) = cause else {
+        return false;
+    };
+    error.get_ref().is_some_and(|cause| cause.is::<StreamMet>())
 }
 
 /// Further auxiliary fields: names and values.
 type Fields<'a> = &'a [(&'a str, String)];
-
-/// Describes a written file.
-#[derive(Debug, Default)]
-pub struct Summary {
-    version: u16,
-    databases: u64,
-    keys: u64,
-    expiring: u64,
-    libraries: u64,
-    short_backlens: bool,
-    /// The number of streams that only some servers can read, and the first one's name.
-    unportable: Option<(u64, String)>,
-}
-
-impl Summary {
-    /// Says which servers would load the file and then crash on it.
-    pub fn warning(&self) -> Option<String> {
-        let (count, first) = self.unportable.as_ref()?;
-        let (servers, remedy) = match self.short_backlens {
-            true => ("Redis before 8.8 and Valkey before 9.1", "without"),
-            false => ("Redis 8.8 or later and Valkey 9.1 or later", "with"),
-        };
-        Some(format!(
-            "{servers} crash when they read a stream field or value of exactly 16,378, 2,097,146 or \
-             268,435,450 bytes from this file (streams with one: {count}, first {first}). \
-             For them, run `kvd export` {remedy} --short-backlen"
-        ))
-    }
-}
-
-impl fmt::Display for Summary {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let readers = match self.version {
-            FIELD_EXPIRY_VERSION => "Redis 7.4 or later only, because hash fields have TTLs",
-            VALKEY_VERSION => "Valkey 9 or later only, because hash fields have TTLs",
-            _ => "Redis 7.0 or later, and Valkey",
-        };
-        write!(
-            f,
-            "keys: {} ({} with a TTL); databases: {}; function libraries: {}; RDB version: {}, for {readers}",
-            self.keys, self.expiring, self.databases, self.libraries, self.version
-        )?;
-        self.warning()
-            .map_or(Ok(()), |warning| write!(f, "; warning: {warning}"))
-    }
-}
 
 /// Computes the checksum of an RDB file from the bytes that pass through it.
 pub struct ChecksumWriter<W> {
@@ -127,7 +122,8 @@ impl<W: Write> Write for ChecksumWriter<W> {
     }
 }
 
-/// Writes all databases and functions of `view`, in the oldest RDB version that can hold them.
+/// Writes all databases and functions of `view`, in the oldest RDB version that can hold them
+/// and that the readers need.
 pub fn write(
     view: &View<'_>,
     options: Options,
@@ -165,34 +161,55 @@ fn contents(
     out: &mut Output<'_>,
 ) -> Result<Summary> {
     let databases = Vec::from_iter(view.databases_in_use()?.filter(|_| !options.omit_keys));
+    let libraries = if options.omit_functions {
+        Vec::new()
+    } else {
+        library_codes(view)?
+    };
     let mut summary = Summary {
-        version: version(&databases, options.dialect)?,
+        version: version(&databases, !libraries.is_empty(), options)?,
+        libraries: libraries.len() as u64,
         short_backlens: options.short_backlens,
         ..Summary::default()
     };
     out.backlens.are_short = options.short_backlens;
-    header(summary.version, view.now_ms(), fields, out)?;
-    if !options.omit_functions {
-        for code in library_codes(view)? {
-            out.raw(&[LIBRARY])?;
-            out.string(&code)?;
-            summary.libraries += 1;
-        }
+    if summary.version == OLDEST_VERSION {
+        out.revision = Revision::Original;
+    }
+    let mut fields = fields.to_vec();
+    if let Readers::Server(server) = options.readers {
+        summary.server = Some(server);
+        fields.push((SERVER_FIELD, server.to_string()));
+    }
+    header(summary.version, view.now_ms(), &fields, out)?;
+    for code in libraries {
+        out.raw(&[LIBRARY])?;
+        out.string(&code)?;
     }
     for view in &databases {
-        database(view, options.dialect, &mut summary, out)?;
+        database(view, options, &mut summary, out)?;
     }
+    summary.has_documents = out.has_documents;
     out.raw(&[END])?;
     Ok(summary)
 }
 
-fn version(databases: &[View<'_>], dialect: Dialect) -> Result<u16> {
+fn version(databases: &[View<'_>], has_libraries: bool, options: Options) -> Result<u16> {
     for view in databases {
         if view.has_expiring_fields()? {
-            return Ok(dialect.field_expiry_version());
+            return Ok(options.dialect.field_expiry_version());
         }
     }
-    Ok(VERSION)
+    let may_be_old = match options.readers {
+        Readers::Current => false,
+        Readers::Oldest => true,
+        Readers::Server(server) => !server.has_functions(),
+    };
+    Ok(if may_be_old && !has_libraries {
+        OLDEST_VERSION
+    } else {
+        VERSION
+    })
 }
 
 fn header(version: u16, now_ms: u64, fields: Fields<'_>, out: &mut Output<'_>) -> Result<()> {
@@ -201,13 +218,13 @@ fn header(version: u16, now_ms: u64, fields: Fields<'_>, out: &mut Output<'_>) -
         _ => format!("REDIS{version:04}"),
     };
     out.raw(signature.as_bytes())?;
-    let oldest_reader = if version > 10 {
-        Redis::V7_4
-    } else {
-        Redis::V7_0
+    let oldest_reader = match version {
+        OLDEST_VERSION => "5.0.0",
+        VERSION => Redis::V7_0.version(),
+        _ => Redis::V7_4.version(),
     };
     let standard = [
-        ("redis-ver", oldest_reader.version().to_owned()),
+        ("redis-ver", oldest_reader.to_owned()),
         ("kvd-ver", env!("CARGO_PKG_VERSION").to_owned()),
         ("ctime", (now_ms / 1000).to_string()),
     ];
@@ -221,7 +238,7 @@ fn header(version: u16, now_ms: u64, fields: Fields<'_>, out: &mut Output<'_>) -
 
 fn database(
     view: &View<'_>,
-    dialect: Dialect,
+    options: Options,
     summary: &mut Summary,
     out: &mut Output<'_>,
 ) -> Result<()> {
@@ -235,16 +252,20 @@ fn database(
     out.raw(&[RESIZE_DB])?;
     out.length(keys)?;
     out.length(view.expires_len()?)?;
-    for_each_key(view, |key, expires_at_ms, string| {
+    let refuses_streams = options.readers == Readers::Oldest && summary.version == OLDEST_VERSION;
+    for_each_key(view, |key, meta, string| {
+        if refuses_streams && meta.kind == Kind::Stream {
+            return Err(io::Error::other(StreamMet).into());
+        }
         summary.keys += 1;
-        if let Some(at_ms) = expires_at_ms {
+        if let Some(at_ms) = meta.expires_at_ms {
             summary.expiring += 1;
             out.raw(&[EXPIRES_MS])?;
             out.fixed(at_ms)?;
         }
         let mut encoder = Encoder {
             name: Some(key),
-            dialect,
+            dialect: options.dialect,
             out,
         };
         match string {
@@ -259,11 +280,11 @@ fn database(
     })
 }
 
-/// Visits each key with its expiry. A short string comes with its value, which saves a lookup.
+/// Visits each key with its metadata. A short string comes with its value, which saves a lookup.
 /// `visit` may read the view only for the other keys, which it gets between two steps of the scan.
 fn for_each_key(
     view: &View<'_>,
-    mut visit: impl FnMut(&[u8], Option<u64>, Option<&[u8]>) -> Result<()>,
+    mut visit: impl FnMut(&[u8], &RecordMeta, Option<&[u8]>) -> Result<()>,
 ) -> Result<()> {
     let mut cursor = 0;
     loop {
@@ -274,17 +295,15 @@ fn for_each_key(
         cursor = view.scan_with_strings(cursor, is_enough, |key, meta, string| {
             if string.is_none() {
                 name_bytes.update(|bytes| bytes + key.len() + size_of::<Vec<u8>>());
-                deferred.push((key.to_vec(), meta.expires_at_ms));
+                deferred.push((key.to_vec(), *meta));
             } else if result.is_ok() {
-                result = visit(key, meta.expires_at_ms, string);
+                result = visit(key, meta, string);
                 has_failed.set(result.is_err());
             }
         })?;
         result?;
-        for (key, expires_at_ms) in
-            view.reading_ahead(&deferred, |view, (key, _)| view.warm_pages(key))
-        {
-            visit(key, *expires_at_ms, None)?;
+        for (key, meta) in view.reading_ahead(&deferred, |view, (key, _)| view.warm_pages(key)) {
+            visit(key, meta, None)?;
         }
         if cursor == 0 {
             return Ok(());

@@ -19,6 +19,7 @@ pub(super) const HASH: u8 = 4;
 pub(super) const SORTED_SET: u8 = 5;
 /// Only for documents.
 pub(crate) const MODULE: u8 = 7;
+pub(super) const ORIGINAL_STREAM: u8 = 15;
 pub(super) const STREAM: u8 = 19;
 pub(super) const STREAM_WITH_PRODUCERS: u8 = 26;
 pub(super) const VALKEY_EXPIRING_HASH: u8 = 22;
@@ -28,6 +29,9 @@ pub(super) const EXPIRING_HASH: u8 = 24;
 pub(super) const OPAQUE_MODULE: u8 = 6;
 pub(super) const ARRAY: u8 = 28;
 const RATE_LIMITER: u8 = 33;
+
+/// The version of Redis 5 and 6.
+pub(super) const OLDEST_VERSION: u16 = 9;
 
 /// The version of Redis 7.0.
 pub(super) const VERSION: u16 = 10;
@@ -132,7 +136,7 @@ impl Encoding {
             (30, false) => template(true, true),
             (31, false) => template(false, false),
             (32, false) => template(true, false),
-            (15, _) => stream(Revision::Original),
+            (ORIGINAL_STREAM, _) => stream(Revision::Original),
             (STREAM, _) => stream(Revision::Counters),
             (21, _) => stream(Revision::ActiveTimes),
             (STREAM_WITH_PRODUCERS, false) => stream(Revision::Producers),

@@ -18,7 +18,9 @@ mod listpack;
 mod load;
 mod lzf;
 mod output;
+pub mod server;
 mod stream;
+mod summary;
 mod template;
 #[cfg(test)]
 mod tests;

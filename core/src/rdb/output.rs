@@ -12,8 +12,11 @@ pub(crate) struct Output<'w> {
     writer: &'w mut dyn Write,
     room: usize,
     pub(super) backlens: Backlens,
-    /// [`Revision::Counters`], or [`Revision::Producers`] to lose nothing of a stream.
+    /// [`Revision::Counters`], [`Revision::Producers`] to lose nothing of a stream, or
+    /// [`Revision::Original`] for Redis 6.
     pub(super) revision: Revision,
+    /// A JSON document has been written.
+    pub(super) has_documents: bool,
 }
 
 impl<'w> Output<'w> {
@@ -23,6 +26,7 @@ impl<'w> Output<'w> {
             room,
             backlens: Backlens::default(),
             revision: Revision::Counters,
+            has_documents: false,
         }
     }
 

@@ -120,7 +120,9 @@ pub(super) fn encode(
 ) -> Result<()> {
     out.string(group)?;
     write_id(position.last_delivered_id, out)?;
-    out.length(position.entries_read.unwrap_or(u64::MAX))?;
+    if out.revision >= Revision::Counters {
+        out.length(position.entries_read.unwrap_or(u64::MAX))?;
+    }
     out.length(stream.pending_count(group, None, ..)?)?;
     let mut released = Vec::new();
     for pending in stream.pending_range(group, None, .., false)? {

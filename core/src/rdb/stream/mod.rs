@@ -6,8 +6,8 @@
 //! consumer  name | seen ms | [pending id]
 //! ```
 //!
-//! That is [`Revision::Counters`], which kvd writes for other servers. Base and pending ids are 16 big-endian bytes,
-//! and other ids are two lengths.
+//! That is [`Revision::Counters`], which kvd writes for Redis 7.0 and later. Base and pending ids are 16
+//! big-endian bytes, and other ids are two lengths.
 
 mod group;
 mod node;
@@ -110,9 +110,11 @@ pub(super) fn encode(stream: &Stream<'_>, out: &mut Output<'_>) -> Result<()> {
     })?;
     out.length(stream.len())?;
     write_id(stream.history.last_id, out)?;
-    write_id(stream.first_entry_id()?, out)?;
-    write_id(stream.history.max_deleted_id, out)?;
-    out.length(stream.history.entries_added)?;
+    if out.revision >= Revision::Counters {
+        write_id(stream.first_entry_id()?, out)?;
+        write_id(stream.history.max_deleted_id, out)?;
+        out.length(stream.history.entries_added)?;
+    }
     out.length(stream.group_count())?;
     stream.groups().try_for_each(|row| {
         let (name, position) = row?;

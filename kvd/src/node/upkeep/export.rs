@@ -55,13 +55,17 @@ impl Exporter {
     /// the future stops the work and removes the file.
     pub(in crate::node) async fn export(
         &self,
-        options: export::Options,
+        mut options: export::Options,
     ) -> Result<(String, Spool), Reply> {
-        let written =
-            self.spool_guarded("RDB file", move |store, file| write(store, options, file));
-        match written.await? {
-            (Some(summary), spool) => Ok((summary, spool)),
-            (None, _) => refusal(SHARDED),
+        loop {
+            let written =
+                self.spool_guarded("RDB file", move |store, file| write(store, options, file));
+            match written.await? {
+                (Exported::Whole { summary }, spool) => return Ok((summary, spool)),
+                (Exported::Shard, _) => return refusal(SHARDED),
+                // Looking for streams first would read every key twice, also where there are none.
+                (Exported::MetStream, _) => options.readers = export::Readers::Current,
+            }
         }
     }
 
@@ -100,21 +104,29 @@ impl Exporter {
     }
 }
 
-/// `None` if the client needs all slots, and this is a shard.
-fn write(
-    store: &Store,
-    options: export::Options,
-    file: &mut dyn Write,
-) -> io::Result<Option<String>> {
+enum Exported {
+    Whole {
+        summary: String,
+    },
+    /// The client needs all slots, and this is a shard.
+    Shard,
+    /// See [`export::Readers::Oldest`].
+    MetStream,
+}
+
+fn write(store: &Store, options: export::Options, file: &mut dyn Write) -> io::Result<Exported> {
     let read = store.read_at_length().map_err(io::Error::other)?;
     let position = Position::from_mark(read.mark()).map_err(io::Error::other)?;
     let view = View::new(&read, position.time_ms, position.time_ms).map_err(io::Error::other)?;
     let label = Label::of(&view).map_err(io::Error::other)?;
     if label.is_some() && options.needs_all_slots {
-        return Ok(None);
+        return Ok(Exported::Shard);
     }
     let fields = label.as_ref().map_or(Vec::new(), Label::fields);
-    let summary = export::write(&view, options, &fields, file)?;
+    let summary = match export::write(&view, options, &fields, file) {
+        Err(error) if export::has_met_stream(&error) => return Ok(Exported::MetStream),
+        written => written?,
+    };
     if let Some(warning) = summary.warning() {
         tracing::warn!("export: {warning}");
     }
@@ -125,10 +137,8 @@ fn write(
         ),
         _ => String::new(),
     };
-    Ok(Some(format!(
-        "{shard}log index: {}; {summary}{indexes}",
-        position.index()
-    )))
+    let summary = format!("{shard}log index: {}; {summary}{indexes}", position.index());
+    Ok(Exported::Whole { summary })
 }
 
 /// Fails once the caller has gone, or before the file would make the node refuse writes.
