@@ -124,6 +124,7 @@ async fn serve(launch: Launch, process: &mut dyn Process) -> Result<(), Error> {
     // Clients that come before the users exist wait in the lobby.
     let accept = async {
         server.create_first_users(&config).await?;
+        server.remove_aof_for_redis().await;
         server.warn_if_open(&client_addrs);
         lobby.open(server.clone());
         tracing::info!("Ready to accept connections");
@@ -182,6 +183,7 @@ async fn stop(node: &Node, server: &RespServer) {
     }
     crash_point!("stop_drained");
     node.flush_archive().await;
+    server.save_for_redis().await;
     node.stop().await;
     crash_point!("stop_after");
     tracing::info!("bye");

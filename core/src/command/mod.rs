@@ -337,6 +337,8 @@ pub enum Action {
     Save,
     /// SHUTDOWN SAVE.
     SaveAndShutdown(session::effect::Shutdown),
+    /// SHUTDOWN NOSAVE.
+    ShutdownWithoutSave(session::effect::Shutdown),
     /// Sends the kept reply of a request for which [`Spec::has_constant_reply`] holds.
     ConstantReply,
     Sentinel(session::sentinel::Request),

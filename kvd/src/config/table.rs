@@ -166,8 +166,8 @@ settings! {
         backup_keep: Option<usize> = Some(7), OffAt("0", Integer(0..=I32_MAX)), Live;
     }
     "Redis's files" {
-        /// Take over Redis's files in the data directory. The first start imports them, and SAVE and
-        /// every backup also write the RDB file
+        /// Take over Redis's files in the data directory. The first start imports them, SAVE and every
+        /// backup also write the RDB file, and a sole member's stop writes what Redis would load
         redis_files: bool = false, Bool, Switch;
         /// The data to start with, after Redis's files have changed. The refused start prints the
         /// possible values, and each works once

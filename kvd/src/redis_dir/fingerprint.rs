@@ -5,6 +5,7 @@ use std::io::{self, Read as _};
 use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
+use std::time::UNIX_EPOCH;
 
 use xxhash_rust::xxh3::Xxh3;
 
@@ -61,6 +62,20 @@ impl Parts {
         Ok(hasher.digest128())
     }
 
+    /// Changes when a file is written or another takes its place. It survives a rename, a link, and
+    /// a new owner or mode.
+    pub(super) fn placement_hash(&self) -> io::Result<u64> {
+        let mut hasher = Xxh3::new();
+        for path in &self.paths {
+            let metadata = fs::metadata(path)?;
+            hasher.update(&metadata.ino().to_le_bytes());
+            for time in [metadata.mtime(), metadata.mtime_nsec()] {
+                hasher.update(&time.to_le_bytes());
+            }
+        }
+        Ok(hasher.digest())
+    }
+
     /// Reads all files.
     pub(super) fn contents_hash(&self) -> io::Result<u128> {
         let mut hasher = Xxh3::new();
@@ -87,4 +102,14 @@ impl Parts {
             hasher.update(&[0]);
         }
     }
+}
+
+/// Tells a file from every copy of it; `None` on a file system without birth times.
+pub(super) fn birth_hash(path: &Path) -> Option<u64> {
+    let metadata = fs::metadata(path).ok()?;
+    let born = metadata.created().ok()?.duration_since(UNIX_EPOCH).ok()?;
+    let mut hasher = Xxh3::new();
+    hasher.update(&metadata.ino().to_le_bytes());
+    hasher.update(&born.as_nanos().to_le_bytes());
+    Some(hasher.digest())
 }

@@ -1,16 +1,27 @@
 //! The contents of Redis's files that a node has accounted for.
+//!
+//! A dump that someone has put back has the contents that the node wrote, and so has the dump in a
+//! copy of the whole volume. The record tells them apart by whether it has been copied itself.
+//!
+//! Release 0.7.0 ignores the fields that have a default, and does not write them.
 
+use std::fs::{self, OpenOptions};
+use std::io;
+use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
-use std::{fs, io};
 
+use kvd_core::rdb::server::Server;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::Xxh3;
 
-use super::fingerprint::Parts;
+use super::fingerprint::{Parts, birth_hash};
 use crate::env::Random;
-use crate::fs::replace_file;
+use crate::fs::{replace_file, unfinished};
 
 pub(super) const FILE: &str = "REDIS-FILES";
+
+/// In place of a hash of metadata that is not known.
+const UNKNOWN: u64 = 0;
 
 /// The file `REDIS-FILES`.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -19,6 +30,24 @@ pub struct Record {
     /// Changes whenever `use-data` decides, so that each code of that setting works once.
     #[serde(with = "crate::hex::u64")]
     nonce: u64,
+    /// See [`Self::server`].
+    #[serde(default)]
+    server: Option<String>,
+    /// The dump of a save that a stop has kept.
+    #[serde(default)]
+    saved: Option<RedisFile>,
+    /// The birth hash of the file to which the node wrote this record.
+    #[serde(default, with = "crate::hex::u64")]
+    birth: u64,
+}
+
+/// Why the node has written a file.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Occasion {
+    /// SAVE or a backup, so it is a restore point.
+    Save,
+    /// A stop, so the next one may replace it.
+    Stop,
 }
 
 /// A dump, an append-only file or its folder, as it was at one time.
@@ -31,8 +60,13 @@ pub struct RedisFile {
     /// While this stays the same, the contents need not be read again.
     #[serde(with = "crate::hex::u128")]
     metadata: u128,
+    /// While this stays the same, nobody has put a copy in its place.
+    #[serde(default, with = "crate::hex::u64")]
+    placement: u64,
     /// The node wrote it.
-    pub(super) is_own: bool,
+    is_own: bool,
+    #[serde(default)]
+    is_from_stop: bool,
 }
 
 impl Record {
@@ -46,16 +80,45 @@ impl Record {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Self::default()),
             read => read.map_err(|error| at(&path, &error))?,
         };
-        Ok(serde_json::from_slice(&bytes).unwrap_or_else(|error| {
+        let mut record = serde_json::from_slice(&bytes).unwrap_or_else(|error| {
             tracing::warn!(file = %path.display(), %error, "ignoring a damaged file");
             Self::default()
-        }))
+        });
+        if birth_hash(&path) != Some(record.birth) {
+            for file in &mut record.files {
+                file.placement = UNKNOWN;
+            }
+        }
+        Ok(record)
     }
 
     /// Durably accounts for exactly these files.
     pub fn replace(&mut self, directory: &Path, files: Vec<RedisFile>) -> io::Result<()> {
         self.files = files;
+        self.store(directory)
+    }
+
+    /// Accounts for this file too, from the next [`Self::store`] on.
+    pub(super) fn add(&mut self, file: RedisFile) {
+        self.files.push(file);
+    }
+
+    /// Accounts for nothing under this name, from the next [`Self::store`] on. Returns whether it did.
+    pub(super) fn forget(&mut self, name: &Path) -> bool {
+        let count = self.files.len();
+        self.files.retain(|file| file.name != name);
+        self.files.len() < count
+    }
+
+    /// Durably replaces its file.
+    pub(super) fn store(&mut self, directory: &Path) -> io::Result<()> {
         let path = directory.join(FILE);
+        // The replacement goes on to use this file.
+        let next = unfinished(&path);
+        let mut options = OpenOptions::new();
+        let created = options.create(true).append(true).mode(0o600).open(&next);
+        created.map_err(|error| at(&path, &error))?;
+        self.birth = birth_hash(&next).unwrap_or(UNKNOWN);
         let mut bytes = serde_json::to_vec_pretty(self)?;
         bytes.push(b'\n');
         replace_file(&path, &bytes).map_err(|error| at(&path, &error))
@@ -66,9 +129,49 @@ impl Record {
         &self.files
     }
 
-    /// Whether it accounts for these contents under this name.
+    /// Whether it accounts for these contents under this name. A copy that someone has put in the
+    /// place of the node's own file is a change. One of an imported file is none, because a script may
+    /// copy that in before each start.
     pub fn knows(&self, file: &RedisFile) -> bool {
-        self.entry_for(&file.name, file.contents).is_some()
+        self.entries_for(&file.name, file.contents)
+            .any(|entry| entry.is_own == file.is_own)
+    }
+
+    /// As [`Self::knows`], but a copy in the place of Redis's own file is a change too.
+    pub(super) fn knows_in_place(&self, file: &RedisFile) -> bool {
+        self.entries_for(&file.name, file.contents)
+            .any(|entry| entry.placement == file.placement || entry.placement == UNKNOWN)
+    }
+
+    /// Whether even the file's metadata is as recorded.
+    pub fn is_untouched(&self, file: &RedisFile) -> bool {
+        self.entries_for(&file.name, file.contents)
+            .any(|entry| entry.metadata == file.metadata)
+    }
+
+    /// The server whose files were imported, and for which the node writes its own.
+    pub fn server(&self) -> Option<Server> {
+        Server::parse(self.server.as_deref()?)
+    }
+
+    /// Takes effect with the next [`Self::replace`].
+    pub fn note_server(&mut self, server: Server) {
+        self.server = Some(server.to_string());
+    }
+
+    /// Whether this file is the dump that a stop has kept.
+    pub(super) fn is_saved_dump(&self, path: &Path) -> bool {
+        let (Some(saved), Ok(Some(parts))) = (&self.saved, Parts::of(path)) else {
+            return false;
+        };
+        parts.placement_hash().ok() == Some(saved.placement)
+            || parts.contents_hash().ok() == Some(saved.contents)
+    }
+
+    /// Durably notes that the file with this name is about to be kept.
+    pub(super) fn note_saved_dump(&mut self, directory: &Path, name: &Path) -> io::Result<()> {
+        self.saved = self.inspect(directory, name)?;
+        self.store(directory)
     }
 
     /// The code with which `use-data` decides between this node and these files. `node` is 0 without one.
@@ -88,7 +191,7 @@ impl Record {
             return Ok(());
         }
         self.nonce = Random::from_os().next();
-        self.replace(directory, self.files.clone())
+        self.store(directory)
     }
 
     /// Invalidates the code, from the next [`Self::replace`] on.
@@ -105,37 +208,54 @@ impl Record {
             };
             let metadata = parts.metadata_hash()?;
             let is_untouched = |file: &&RedisFile| file.name == name && file.metadata == metadata;
-            if let Some(file) = self.files.iter().find(is_untouched) {
-                return Ok(Some(file.clone()));
-            }
-            let contents = parts.contents_hash()?;
-            let entry = self.entry_for(name, contents);
+            let contents = match self.files.iter().find(is_untouched) {
+                Some(file) => file.contents,
+                None => parts.contents_hash()?,
+            };
+            let placement = parts.placement_hash()?;
+            let entries = || self.entries_for(name, contents);
+            let entry = entries()
+                .find(|entry| entry.placement == placement)
+                .or_else(|| entries().find(|entry| entry.placement == UNKNOWN));
             Ok(Some(RedisFile {
                 name: name.to_owned(),
                 contents,
                 metadata,
+                placement,
                 is_own: entry.is_some_and(|entry| entry.is_own),
+                is_from_stop: entry.is_some_and(|entry| entry.is_from_stop),
             }))
         };
         inspect().map_err(|error| at(&path, &error))
     }
 
-    fn entry_for(&self, name: &Path, contents: u128) -> Option<&RedisFile> {
-        let mut files = self.files.iter();
-        files.find(|file| file.name == name && file.contents == contents)
+    fn entries_for(&self, name: &Path, contents: u128) -> impl Iterator<Item = &RedisFile> {
+        let files = self.files.iter();
+        files.filter(move |file| file.name == name && file.contents == contents)
     }
 }
 
 impl RedisFile {
-    /// The dump that the node has written to `path`, and is about to give this name.
-    pub(super) fn written(name: &Path, path: &Path) -> io::Result<Self> {
+    /// The file that the node has written to `path`, and is about to give this name.
+    pub(super) fn written(name: &Path, path: &Path, occasion: Occasion) -> io::Result<Self> {
         let parts = Parts::of(path)?.ok_or(io::ErrorKind::NotFound)?;
         Ok(RedisFile {
             name: name.to_owned(),
             contents: parts.contents_hash()?,
             metadata: parts.metadata_hash()?,
+            placement: parts.placement_hash()?,
             is_own: true,
+            is_from_stop: occasion == Occasion::Stop,
         })
+    }
+
+    /// `None` unless the node wrote it.
+    pub fn occasion(&self) -> Option<Occasion> {
+        match (self.is_own, self.is_from_stop) {
+            (false, _) => None,
+            (true, false) => Some(Occasion::Save),
+            (true, true) => Some(Occasion::Stop),
+        }
     }
 
     /// Takes over the metadata after the node has renamed the file.
@@ -143,6 +263,8 @@ impl RedisFile {
         // A backup script may have moved it on already.
         if let Some(parts) = Parts::of(&directory.join(&self.name))? {
             self.metadata = parts.metadata_hash()?;
+            // On some file systems a rename gives the file another number.
+            self.placement = parts.placement_hash()?;
         }
         Ok(())
     }

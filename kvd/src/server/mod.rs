@@ -37,6 +37,7 @@ mod topology;
 mod writes;
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use self::host::Host;
 use self::info::Info;
@@ -129,6 +130,35 @@ impl RespServer {
     /// Stops accepting, and closes each connection after its pending replies.
     pub fn stop(&self) {
         self.shared.clients.stop();
+    }
+
+    /// Removes the append-only file of the last stop, which the first write would outdate. Call it
+    /// only once a signal leads to a stop, so that a start which ends earlier leaves the file for Redis.
+    pub(crate) async fn remove_aof_for_redis(&self) {
+        self.shared.operations.backups.dumps.remove_own_aof().await;
+    }
+
+    /// After [`stop`](Self::stop) and the drain, writes the files that Redis would load, if this
+    /// stop is to.
+    pub(crate) async fn save_for_redis(&self) {
+        /// A killed connection ends sooner, unless a command of it is being executed.
+        const KILL_TIME: Duration = Duration::from_millis(100);
+        let dumps = &self.shared.operations.backups.dumps;
+        if !dumps.is_due_at_stop() {
+            return;
+        }
+        if self.connected() > 0 {
+            self.shared.clients.kill_all();
+            tokio::time::sleep(KILL_TIME).await;
+        }
+        loop {
+            let connected = self.connected();
+            dumps.save_at_stop().await;
+            // A connection that has ended meanwhile may have acknowledged one more write.
+            if self.connected() >= connected {
+                return;
+            }
+        }
     }
 
     /// The current number of connections.

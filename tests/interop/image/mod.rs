@@ -8,7 +8,9 @@ mod loading;
 mod owners;
 mod process;
 mod saves;
+mod stops;
 mod volumes;
+mod way_back;
 mod words;
 
 use std::fs::{self, File, Permissions};

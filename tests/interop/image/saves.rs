@@ -89,13 +89,9 @@ fn a_dump_of_save_is_restored_into_a_new_volume_or_in_place() {
         container.client().asks("GET state", "monday");
     }
 
-    // The latest dump changes no contents, so the start only says how to go back to it.
     fs::copy(&tuesday, volume.join(dump)).unwrap();
-    let container = image.run(&volume, &[], &AOF);
-    container.client().asks("GET state", "nil");
-    let variable = choice(&container.log(), "dump.rdb");
-    container.stop();
-    let container = image.run(&volume, &[&variable], &AOF);
+    let said = image.refused(&volume, &[], &AOF, exit::CONFIG);
+    let container = image.run(&volume, &[&choice(&said, "dump.rdb")], &AOF);
     container.client().asks("GET state; SAVE", "tuesday; OK");
     container.stop();
 
@@ -178,7 +174,8 @@ fn saves_survive_a_kill_at_every_step() {
     let originals = contents(&template);
     let container = image.run(&template, &[], &AOF);
     container.client().asks("SET state kvd", "OK");
-    container.stop();
+    // A stop would move Redis's files aside already.
+    drop(container);
     let mut kills_in_saves = 0;
     for step in 1.. {
         let volume = image.copy_of(&template);

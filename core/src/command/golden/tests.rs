@@ -33,7 +33,7 @@ fn prepared(args: &[&[u8]]) -> Result<&'static Spec, Reply> {
         Some(Action::BackgroundSave) => Err(Reply::simple("background save")),
         // By default a node writes no dump.
         Some(Action::Save) => Err(command::session::unsupported::save_refusal()),
-        Some(Action::SaveAndShutdown(shutdown)) => {
+        Some(Action::SaveAndShutdown(shutdown) | Action::ShutdownWithoutSave(shutdown)) => {
             let effect = Effect::Shutdown(shutdown);
             Err(Reply::simple(format!("effect {effect:?}")))
         }

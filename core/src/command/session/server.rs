@@ -221,11 +221,14 @@ fn shutdown(args: &[&[u8]]) -> Answer {
 }
 
 fn shutdown_action(args: &[&[u8]]) -> Option<Result<Action, Reply>> {
-    match shutdown(args) {
-        Ok(Effect::Shutdown(shutdown)) if args.iter().any(|arg| is_word(arg, "SAVE")) => {
-            Some(Ok(Action::SaveAndShutdown(shutdown)))
-        }
-        _ => None,
+    let Ok(Effect::Shutdown(shutdown)) = shutdown(args) else {
+        return None;
+    };
+    let has = |option| args.iter().any(|arg| is_word(arg, option));
+    if has("SAVE") {
+        Some(Ok(Action::SaveAndShutdown(shutdown)))
+    } else {
+        has("NOSAVE").then_some(Ok(Action::ShutdownWithoutSave(shutdown)))
     }
 }
 

@@ -16,6 +16,8 @@ pub struct RedisLayout {
     pub dump: PathBuf,
     /// `appendonly`; `None` without a configuration of Redis to go by.
     pub append_only: Option<bool>,
+    /// `save` is not empty, so that Redis would write its dump at a stop.
+    pub saves: bool,
     /// `aof-load-truncated`.
     pub loads_truncated: bool,
     /// No directory is configured, so that Redis would use the working directory.
@@ -29,6 +31,7 @@ impl Default for RedisLayout {
             aof: "appendonly.aof".into(),
             dump: "dump.rdb".into(),
             append_only: None,
+            saves: true,
             loads_truncated: true,
             in_working_directory: false,
         }

@@ -283,6 +283,7 @@ impl Translation {
             aof: name("appendfilename").unwrap_or(default.aof),
             dump: name("dbfilename").unwrap_or(default.dump),
             append_only: self.is_on("appendonly").or(as_redis.then_some(false)),
+            saves: !self.is_save_off(),
             loads_truncated: self.is_on("aof-load-truncated") != Some(false),
             in_working_directory: !has_directory && (as_redis || !self.others.is_empty()),
         }
@@ -292,6 +293,14 @@ impl Translation {
     pub(in crate::config) fn note_layout_in_use(&mut self) {
         self.others
             .retain(|name, _| !RedisLayout::DIRECTIVES.contains(&name.as_str()));
+        if self.is_save_off() {
+            self.others.remove("save");
+        }
+    }
+
+    fn is_save_off(&self) -> bool {
+        let save = self.others.get("save");
+        save.is_some_and(|(_, given)| matches!(&*given.value(), "" | "\"\""))
     }
 
     fn is_on(&self, name: &str) -> Option<bool> {

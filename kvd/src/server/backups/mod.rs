@@ -2,6 +2,7 @@
 //! also replaces the dump.
 
 mod directory;
+mod dumps;
 
 use std::io;
 use std::sync::{Arc, Mutex};
@@ -9,12 +10,13 @@ use std::time::Duration;
 
 use kvd_core::command::session::unsupported::save_refusal;
 use kvd_core::lock::Locked as _;
-use kvd_core::rdb::export;
 use kvd_core::resp::Reply;
 use tokio::sync::{Notify, oneshot};
 use tokio::time::{Instant, sleep, timeout};
 
 use self::directory::{BackupDir, BackupFile};
+use self::dumps::Dumps;
+pub(super) use self::dumps::SaveAtStop;
 use super::clients::Clients;
 use super::host::Host;
 use super::reads::local::count_keys;
@@ -22,7 +24,6 @@ use super::settings::LiveSettings;
 use crate::env::{self, Env, Lane};
 use crate::metrics::Metrics;
 use crate::raft::NodeId;
-use crate::redis_dir::RedisDir;
 
 /// How often the schedule is checked. Both the interval and the clock may change at any time.
 const POLL: Duration = Duration::from_millis(250);
@@ -127,6 +128,7 @@ pub(crate) struct Backups {
     ended: Notify,
     /// The calls on the backup directory.
     calls: Lane,
+    pub(super) dumps: Dumps,
 }
 
 impl Backups {
@@ -143,6 +145,7 @@ impl Backups {
             }),
             ended: Notify::new(),
             calls: Lane::new(env.workers.clone(), 1),
+            dumps: Dumps::new(host.clone(), settings.clone(), &env),
             host,
             settings,
             metrics,
@@ -229,7 +232,7 @@ impl Backups {
     }
 
     fn stall(&self) -> Option<String> {
-        let time = self.calls.stalled_for();
+        let time = self.calls.stalled_for().max(self.dumps.stalled_for());
         let seconds = time.as_secs();
         (time >= STALL_TIME)
             .then(|| format!("the backup directory has not answered for {seconds} s"))
@@ -290,23 +293,11 @@ impl Backups {
         }
     }
 
-    async fn write_dump(&self) -> io::Result<()> {
-        let dir = RedisDir::new(&self.settings.get())?;
-        let exported = self.host.export(export::Options::default()).await;
-        let (summary, spool) = exported.map_err(refused)?;
-        let replaced = self.calls.run(move || dir.replace_dump(spool)).await;
-        replaced
-            .ok_or(io::ErrorKind::Interrupted)?
-            .map_err(|error| io::Error::other(format!("cannot write the RDB file: {error}")))?;
-        tracing::info!("RDB file saved; {summary}");
-        Ok(())
-    }
-
     /// Also returns whether it has no keys.
     async fn write_backup(&self) -> io::Result<(BackupFile, bool)> {
         // First, because LASTSAVE after a restart is the time of the newest backup.
         if self.settings.get().writes_dump() {
-            self.write_dump().await?;
+            self.dumps.save().await?;
         }
         let (index, spool) = self.host.backup(true).await.map_err(refused)?;
         let (dir, keep) = (self.backup_dir(), self.settings.get().backup_keep);

@@ -55,6 +55,11 @@ impl Clients {
         }
     }
 
+    /// Closes each connection without waiting for its client.
+    pub(super) fn kill_all(&self) {
+        self.all().values().for_each(|entry| entry.kill());
+    }
+
     /// Makes every connection notice a stop or a pause.
     pub(super) fn wake_all(&self) {
         self.all().values().for_each(|entry| entry.waker.wake());

@@ -126,9 +126,11 @@ pub(super) async fn handle(session: &mut Session, shared: &Shared, action: Actio
         Action::SetSlot(slot, form) => shards::set_slot(host, routing, slot, form).await,
         Action::ResetTime => host.administer(Admin::ResetTime).await,
         // See `prepare` and `connection::execute::local`.
-        Action::Select(_) | Action::Sync | Action::SaveAndShutdown(_) | Action::ConstantReply => {
-            internal()
-        }
+        Action::Select(_)
+        | Action::Sync
+        | Action::SaveAndShutdown(_)
+        | Action::ShutdownWithoutSave(_)
+        | Action::ConstantReply => internal(),
     }
 }
 

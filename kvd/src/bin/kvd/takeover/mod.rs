@@ -3,17 +3,18 @@
 //! The first start imports Redis's files. Any later one continues only if the record accounts for all
 //! of them; see `kvd::redis_dir`. Otherwise it refuses, until `use-data` chooses.
 
+mod server;
 mod source;
 
 use std::io::{self, ErrorKind};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use kvd::config::Values;
 use kvd::data_dir::{Birth, DataDirError, Identity, Occupant, Staging};
 use kvd::exit;
 use kvd::node::OpenEngine;
 use kvd::offline::NewNode;
-use kvd::redis_dir::{Record, RedisDir, RedisFile};
+use kvd::redis_dir::{Occasion, Record, RedisDir, RedisFile};
 
 use crate::import::import_whole;
 use crate::output::shell_word;
@@ -49,7 +50,7 @@ pub(crate) fn run(values: &Values, birth: &Birth, open_engine: &OpenEngine) -> R
         Occupant::Node(identity) => Some(identity),
         Occupant::Remains => return Ok(()),
     };
-    redis_dir.remove_partial_dump();
+    redis_dir.remove_partial_file();
     let mut record = Record::read(directory).map_err(io_failed)?;
     let files = redis_dir.survey(&record).map_err(io_failed)?;
     if node.is_none() && !files.is_empty() {
@@ -164,12 +165,13 @@ impl<'a> Takeover<'a> {
             );
             return Err(self.refusal(message, &changed));
         }
-        if self.record.files() == self.files {
+        if !self.find_missing_server() && self.record.files() == self.files {
             return Ok(());
         }
-        // Restoring the latest dump changes no contents, and looks like a copy of the volume.
+        // A restore that keeps the file's number and time looks like a change of its owner.
         for file in &self.files {
-            if self.may_import && !self.record.files().contains(file) {
+            let is_restore_point = file.occasion() != Some(Occasion::Stop);
+            if self.may_import && is_restore_point && !self.record.is_untouched(file) {
                 tracing::warn!(
                     "{} was copied or touched, and has the same contents, so kvd keeps its own data; \
                      to go back to that file, start with {}",
@@ -184,7 +186,29 @@ impl<'a> Takeover<'a> {
             .map_err(io_failed)
     }
 
+    /// Release 0.7.0 did not record the server, but kept its files. Returns whether one is found now.
+    fn find_missing_server(&mut self) -> bool {
+        if self.record.server().is_some() {
+            return false;
+        }
+        let mut paths = self.redis_dir.paths_aside();
+        paths.extend(self.paths_of(|file| file.occasion().is_none()));
+        let found = server::last_writer(&self.values.redis_layout, &paths);
+        if let Some(server) = found {
+            self.record.note_server(server);
+        }
+        found.is_some()
+    }
+
+    fn paths_of(&self, is_wanted: impl Fn(&RedisFile) -> bool) -> Vec<PathBuf> {
+        let files = self.files.iter().filter(|file| is_wanted(file));
+        files
+            .map(|file| self.values.directory.join(&file.name))
+            .collect()
+    }
+
     fn ignore_files(mut self, reason: &str) -> Result<()> {
+        self.find_missing_server();
         let directory = &self.values.directory;
         for file in self.files.iter().filter(|file| !self.record.knows(file)) {
             let path = directory.join(&file.name);
@@ -218,7 +242,11 @@ impl<'a> Takeover<'a> {
             tracing::warn!(folder = %folder.display(), "moved kvd's earlier data aside");
         }
         tracing::info!(file = %path.display(), "imported; {summary}");
-        Ok(())
+        // The published record is a copy, which would not notice a file that is put back.
+        let directory = &self.values.directory;
+        let mut record = Record::read(directory).map_err(io_failed)?;
+        let files = self.files.clone();
+        record.replace(directory, files).map_err(io_failed)
     }
 
     /// Builds the complete node, and describes its data.
@@ -240,6 +268,11 @@ impl<'a> Takeover<'a> {
                 Failed::refused("Redis's files have changed during the import")
                     .hint("stop Redis first"),
             );
+        }
+        // An append-only file may not name its writer, while the dump beside it does.
+        let paths = self.paths_of(|other| other == file || other.occasion().is_none());
+        if let Some(server) = server::last_writer(&self.values.redis_layout, &paths) {
+            record.note_server(server);
         }
         record.replace(&folder, files).map_err(io_failed)?;
         Ok(summary)

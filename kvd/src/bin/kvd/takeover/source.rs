@@ -1,13 +1,11 @@
 //! Which of its files Redis would load.
 
-use std::fs::File;
-use std::io::BufReader;
 use std::path::{Path, PathBuf};
 
 use kvd::config::Values;
 use kvd::redis_dir::RedisFile;
-use kvd_core::keyspace::Limits;
-use kvd_core::rdb::file::{FileReader, Record};
+
+use super::server::origin;
 
 /// `None` if Redis would start empty beside these files.
 pub(super) fn loaded_by_redis<'f>(
@@ -25,7 +23,7 @@ pub(super) fn loaded_by_redis<'f>(
     };
     match layout.append_only {
         Some(false) => dump,
-        // kvd writes no append-only file, so its dump stands for one.
+        // A save of kvd writes no append-only file, so its dump stands for one.
         Some(true) => aof.or(dump.filter(|it| is_export(&values.directory.join(&it.name)))),
         None => aof.or(dump),
     }
@@ -50,16 +48,5 @@ fn manifest(values: &Values) -> PathBuf {
 
 /// Whether kvd wrote this RDB file.
 fn is_export(path: &Path) -> bool {
-    let Ok(file) = File::open(path) else {
-        return false;
-    };
-    let Ok(mut reader) = FileReader::open(BufReader::new(file), Limits::default()) else {
-        return false;
-    };
-    while let Ok(Record::Field(name, _)) = reader.record() {
-        if name == b"kvd-ver" {
-            return true;
-        }
-    }
-    false
+    origin(path).is_some_and(|origin| origin.is_export)
 }

@@ -13,6 +13,7 @@ use kvd_core::resp::{Protocol, Reply};
 use tokio::time::Instant;
 
 use super::sync::sync;
+use crate::server::backups::SaveAtStop;
 use crate::server::connection::batch::BatchStep;
 use crate::server::connection::output::ReplyWriter;
 use crate::server::connection::socket::{Activity, Disconnected, HALF_CLOSE_GRACE};
@@ -277,6 +278,12 @@ async fn dispatch(
             if writes_dump && shared.operations.backups.save().await.is_error() && !shutdown.force {
                 return Some(Reply::error("ERR Errors trying to SHUTDOWN. Check logs."));
             }
+            shared.operations.backups.dumps.choose(SaveAtStop::Always);
+            let action = Action::Effect(Effect::Shutdown(shutdown));
+            Box::pin(dispatch(shared, session, output, action)).await
+        }
+        Action::ShutdownWithoutSave(shutdown) => {
+            shared.operations.backups.dumps.choose(SaveAtStop::Never);
             let action = Action::Effect(Effect::Shutdown(shutdown));
             Box::pin(dispatch(shared, session, output, action)).await
         }
