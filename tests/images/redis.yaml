@@ -1,4 +1,4 @@
-# A user's Redis. The check changes only the image.
+# A user's Redis. The check changes the image, and also runs it with `appendonly no`.
 services:
   redis:
     image: redis:7
