@@ -597,7 +597,12 @@ impl Node {
 
     pub(crate) async fn export(&self, options: export::Options) -> Result<(String, Spool), Reply> {
         let _one_at_a_time = self.resources().exporting.lock().await;
-        self.serving()?.exporter.export(options).await
+        let phase = if self.lifecycle.stopping.current() {
+            disk::FilePhase::Stopping
+        } else {
+            disk::FilePhase::Serving
+        };
+        self.serving()?.exporter.export(options, phase).await
     }
 
     pub(crate) async fn guarded_backup(&self) -> Result<(u64, Spool), Reply> {

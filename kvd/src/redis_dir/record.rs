@@ -36,6 +36,10 @@ pub struct Record {
     /// The dump of a save that a stop has kept.
     #[serde(default)]
     saved: Option<RedisFile>,
+    /// The last file of each name that a start has passed over with a warning, and that the node did
+    /// not write. A script may copy it in before each start.
+    #[serde(default)]
+    passed_over: Vec<RedisFile>,
     /// The birth hash of the file to which the node wrote this record.
     #[serde(default, with = "crate::hex::u64")]
     birth: u64,
@@ -130,8 +134,7 @@ impl Record {
     }
 
     /// Whether it accounts for these contents under this name. A copy that someone has put in the
-    /// place of the node's own file is a change. One of an imported file is none, because a script may
-    /// copy that in before each start.
+    /// place of the node's own file is a change. One in the place of an imported file is none.
     pub fn knows(&self, file: &RedisFile) -> bool {
         self.entries_for(&file.name, file.contents)
             .any(|entry| entry.is_own == file.is_own)
@@ -141,6 +144,21 @@ impl Record {
     pub(super) fn knows_in_place(&self, file: &RedisFile) -> bool {
         self.entries_for(&file.name, file.contents)
             .any(|entry| entry.placement == file.placement || entry.placement == UNKNOWN)
+    }
+
+    /// Takes effect with the next [`Self::replace`].
+    pub fn note_passed_over(&mut self, file: &RedisFile) {
+        if !file.is_own {
+            self.passed_over.retain(|other| other.name != file.name);
+            self.passed_over.push(file.clone());
+        }
+    }
+
+    /// Whether a start has passed over these contents under this name.
+    pub fn has_passed_over(&self, file: &RedisFile) -> bool {
+        let is_same =
+            |other: &RedisFile| other.name == file.name && other.contents == file.contents;
+        self.passed_over.iter().any(is_same)
     }
 
     /// Whether even the file's metadata is as recorded.

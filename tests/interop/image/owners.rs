@@ -49,7 +49,7 @@ fn the_files_of_another_service_keep_their_owner() {
     let Some(image) = image() else { return };
     let (volume, aof) = (image.volume(), ["--appendonly", "yes"]);
     run_redis("redis-server", &volume, &aof, &["SET a 1", "SAVE"]);
-    let others = "postgres/base/1 dump/notes notes.txt backups/postgres.sql";
+    let others = "postgres/base/1 dump/notes notes.txt kvd-exporter/state";
     others.split(' ').for_each(|name| write(&volume, name, "x"));
     // The second start finds kvd's files with another owner, as after a copy of the volume.
     for count in ["2", "3"] {
@@ -64,7 +64,11 @@ fn the_files_of_another_service_keep_their_owner() {
         assert_says(&status, &["CapPrm:\t0000000000000000"]);
         container.stop();
         assert_owner(&volume, others, OTHER_USER);
-        assert_owner(&volume, "postgres postgres/base dump", OTHER_USER);
+        assert_owner(
+            &volume,
+            "postgres postgres/base dump kvd-exporter",
+            OTHER_USER,
+        );
         assert_owner(&volume, ". NODE groups/0/log dump.rdb", REDIS_USER);
     }
 
@@ -74,6 +78,21 @@ fn the_files_of_another_service_keep_their_owner() {
     assert!(saved.status.success(), "{saved:?}");
     assert_owner(&volume, "NODE saved.snap", REDIS_USER);
     assert_owner(&volume, others, OTHER_USER);
+}
+
+#[test]
+fn a_folder_with_the_backups_of_another_service_keeps_its_owner() {
+    let _shared = shared();
+    let Some(image) = image() else { return };
+    let volume = image.volume();
+    write(&volume, "backups/postgres.sql", "x");
+    make_private(&volume, OTHER_USER);
+    let container = image.run(&volume, &[], &[]);
+    assert_says(&container.log(), &["needs another backup-dir"]);
+    container.stop();
+    let container = image.run(&volume, &[], &["--backup-dir", "copies"]);
+    container.client().asks("SAVE", "OK");
+    assert_owner(&volume, "backups backups/postgres.sql", OTHER_USER);
 }
 
 #[test]

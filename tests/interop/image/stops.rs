@@ -276,16 +276,55 @@ fn a_member_of_a_larger_cluster_writes_nothing() {
 }
 
 #[test]
+fn a_node_that_refuses_writes_for_lack_of_space_still_writes_for_redis() {
+    let (_shared, image) = (shared(), Image::new());
+    let volume = image.volume();
+    let container = image.run(&volume, &[], &AOF);
+    container.client().asks("SET state kvd", "OK");
+    container.stop();
+    let flags = [&AOF[..], &["--min-free-bytes", "1000000gb"]].concat();
+    let container = image.run(&volume, &[], &flags);
+    container.client().asks("SET state later", "-MISCONF");
+    container.stop();
+    assert_eq!(state_for_redis(&image, &volume, &AOF), "kvd");
+}
+
+#[test]
+fn a_dump_that_is_copied_in_before_each_start_needs_one_choice_at_most() {
+    let (_shared, image) = (shared(), Image::new());
+    // Release 0.7.0 left the dump in place at a stop, as a kill does.
+    for was_killed in [true, false] {
+        let volume = written_by_redis(&image, &[]);
+        let seed = fs::read(volume.join("dump.rdb")).unwrap();
+        let copy_in = || fs::write(volume.join("dump.rdb"), &seed).unwrap();
+        let container = image.run(&volume, &[], &[]);
+        container.client().asks("SET state kvd", "OK");
+        if was_killed {
+            drop(container);
+        } else {
+            container.stop();
+            copy_in();
+            let said = image.refused(&volume, &[], &[], exit::CONFIG);
+            image.run(&volume, &[&choice(&said, "kvd")], &[]).stop();
+        }
+        let mut files = Vec::new();
+        for _ in 0..3 {
+            copy_in();
+            let container = image.run(&volume, &[], &[]);
+            container.client().asks("GET state", "kvd");
+            assert_says(&stop(container), &["to go back to that file"]);
+            files.push(names(&volume));
+        }
+        assert_eq!(files[0], files[2]);
+    }
+}
+
+#[test]
 fn a_stop_that_cannot_write_only_warns() {
     let (_shared, image) = (shared(), Image::new());
     let library = image.root.path().join("lib/fail_io.so");
     install(&crate::preload::preload("fail_io"), &library);
-    let full = ["--min-free-bytes", "1000000gb"];
-    for (flags, fault) in [
-        (&full[..], None),
-        (&[], Some("sync .kvd-dump.part")),
-        (&[], Some("write REDIS-FILES")),
-    ] {
+    for fault in ["sync .kvd-dump.part", "write REDIS-FILES"] {
         let volume = written_by_redis(&image, &AOF);
         let originals = contents(&volume);
         let container = image.run(&volume, &[], &AOF);
@@ -299,11 +338,9 @@ fn a_stop_that_cannot_write_only_warns() {
             format!("KVD_FAIL_ARMED={}", armed.display()),
         ];
         let variables = variables.each_ref().map(String::as_str);
-        let container = image.run(&volume, &variables, &[&AOF, flags].concat());
-        if let Some(fault) = fault {
-            fs::write(&armed, fault).unwrap();
-            fs::set_permissions(&armed, Permissions::from_mode(0o644)).unwrap();
-        }
+        let container = image.run(&volume, &variables, &AOF);
+        fs::write(&armed, fault).unwrap();
+        fs::set_permissions(&armed, Permissions::from_mode(0o644)).unwrap();
         assert_says(&stop(container), &["Redis would not find the current data"]);
         assert_holds(&volume, &originals);
         assert!(!volume.join(".kvd-dump.part").exists());

@@ -311,3 +311,18 @@ fn a_record_without_the_server_gets_it_from_the_files_of_redis() {
         with_server(&image, "redis-server-6", &volume, flags, assert_written);
     }
 }
+
+#[test]
+fn a_leftover_folder_of_a_newer_server_does_not_decide_the_format() {
+    let (_shared, image) = (shared(), Image::new());
+    let volume = image.volume();
+    run_redis("redis-server-7", &volume, &AOF, &["SET state older"]);
+    drop(fs::remove_file(volume.join("dump.rdb")));
+    run_redis("redis-server-6", &volume, &[], &["SET state redis", "SAVE"]);
+    let container = image.run(&volume, &[], &[]);
+    container.client().asks("XADD events 1-1 kind login", "1-1");
+    container.stop();
+    with_server(&image, "redis-server-6", &volume, &[], |client| {
+        client.asks("GET state; XLEN events", "redis; 1");
+    });
+}

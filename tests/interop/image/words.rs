@@ -104,8 +104,29 @@ fn a_word_that_names_a_node_opens_it_with_a_warning() {
         earlier.stop();
         let container = spawn(&image, image.command(&volume, &[], words)).serving();
         container.client().asks("GET state", "kvd");
-        assert_says(&container.log(), &["because it holds a node"]);
+        let log = container.log.clone();
+        container.stop();
+        let log = fs::read_to_string(log).unwrap();
+        assert_says(
+            &log,
+            &["because it holds a node", "only if --dir names its folder"],
+        );
+        assert!(!log.contains("saved for Redis"));
     }
+}
+
+#[test]
+fn a_word_after_two_dashes_is_stray_too() {
+    let (_shared, image) = (shared(), Image::new());
+    let volume = volume_with_dump(&image);
+    let mut command = image.command(&volume, &[], &["redis-server", "--", "stray"]);
+    command.env("KVD_DEFAULT_BIND", "127.0.0.1");
+    let port = free_port();
+    command.env("KVD_PORT", port.to_string());
+    command.env("KVD_RAFT_ADDR", format!("127.0.0.1:{}", free_port()));
+    let mut container = image.spawn(command, port);
+    assert!(!container.comes_up());
+    assert_says(&container.log(), &["'stray' is unexpected"]);
 }
 
 #[test]

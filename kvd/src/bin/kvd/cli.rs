@@ -21,6 +21,7 @@ use crate::maintenance::{
 use crate::plugin::PluginCommand;
 use crate::shard::ShardFlags;
 use crate::status::StatusFlags;
+use crate::stray_words::StrayWords;
 use crate::{Failed, bare_words, foreign_variables, output, stray_words};
 
 const AFTER_HELP: &str = "\
@@ -164,7 +165,7 @@ pub(crate) fn parse(given: &[OsString]) -> Result<Invocation, Failed> {
     bare_words::remove_program_name(&mut args);
     bare_words::prefer_data_directory(&mut args);
     let is_command = |word: &OsString| word == "help" || definition.find_subcommand(word).is_some();
-    let mut warnings = Vec::new();
+    let mut stray = StrayWords::default();
     if !args.get(1).is_some_and(is_command) {
         sources.read_environment(std::env::vars_os());
         args = sources
@@ -172,7 +173,7 @@ pub(crate) fn parse(given: &[OsString]) -> Result<Invocation, Failed> {
             .map_err(usage)?;
         if has_words_and_redis_files(&args, &mut sources).map_err(usage)? {
             let is_redis_syntax = sources.has_redis_syntax();
-            warnings = stray_words::resolve(&mut args, sources.bare_words(), is_redis_syntax)?;
+            stray = stray_words::resolve(&mut args, sources.bare_words(), is_redis_syntax)?;
         }
     }
     let (typed, mut args) = (args.clone(), config::rewrite_arguments(args));
@@ -192,6 +193,7 @@ pub(crate) fn parse(given: &[OsString]) -> Result<Invocation, Failed> {
         return Ok(Invocation::Command(Box::new(command), matches));
     }
     sources.read_flags(&matches).map_err(usage)?;
+    let mut warnings = stray.warnings;
     match (matches.get_one::<OsString>("directory"), also_directory) {
         (Some(directory), _) => bare_words::check_directory(Path::new(directory))?,
         (None, Some(word)) if !matches.contains_id("dir") => {
@@ -206,6 +208,7 @@ pub(crate) fn parse(given: &[OsString]) -> Result<Invocation, Failed> {
     let is_redis_syntax = sources.has_redis_syntax();
     let mut node = NodeConfig::load(sources).map_err(usage)?;
     node.warnings.extend(warnings);
+    node.values.redis_layout.is_directory_stray = stray.names_node;
     if is_redis_syntax || node.values.redis_files {
         node.warnings
             .extend(foreign_variables::warnings(given, &node.values));

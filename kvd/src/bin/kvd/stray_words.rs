@@ -24,13 +24,22 @@ enum Meaning {
     EmptyConfiguration,
 }
 
-/// Leaves only a data directory among the `words` of `args`, and returns warnings.
+/// What the node has to know about its stray words.
+#[derive(Default)]
+pub(crate) struct StrayWords {
+    pub(crate) warnings: Vec<String>,
+    /// One of them is the data directory.
+    pub(crate) names_node: bool,
+}
+
+/// Leaves only a data directory among the `words` of `args`.
 pub(crate) fn resolve(
     args: &mut Vec<OsString>,
     words: &[BareWord],
     is_redis_syntax: bool,
-) -> Result<Vec<String>> {
+) -> Result<StrayWords> {
     let mut warnings = Vec::new();
+    let mut names_node = false;
     let mut used = Vec::new();
     for word in words {
         let text = args[word.index].clone();
@@ -38,6 +47,7 @@ pub(crate) fn resolve(
         match meaning(path, &word.place, is_redis_syntax)? {
             Meaning::Directory => continue,
             Meaning::ExistingNode => {
+                names_node = true;
                 warnings.push(format!(
                     "{} is used as the data directory, because it holds a node; Redis would not \
                      use it, so its files elsewhere are not imported. Name the directory with --dir",
@@ -59,7 +69,10 @@ pub(crate) fn resolve(
         used.push(word.index);
     }
     *args = without(args, &used);
-    Ok(warnings)
+    Ok(StrayWords {
+        warnings,
+        names_node,
+    })
 }
 
 /// `args` without those that have these indexes.

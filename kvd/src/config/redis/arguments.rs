@@ -81,7 +81,13 @@ impl Sources {
             let place = std::mem::replace(&mut next_place, WordPlace::Elsewhere);
             if arg == "--" {
                 kept.push(arg);
-                kept.extend(args);
+                for word in args {
+                    self.bare_words.push(BareWord {
+                        index: kept.len(),
+                        place: WordPlace::Elsewhere,
+                    });
+                    kept.push(word);
+                }
                 break;
             }
             if let Some(flag) = arg.to_str().and_then(flag_text) {

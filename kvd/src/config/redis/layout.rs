@@ -22,6 +22,8 @@ pub struct RedisLayout {
     pub loads_truncated: bool,
     /// No directory is configured, so that Redis would use the working directory.
     pub in_working_directory: bool,
+    /// A stray word names the data directory, so that Redis would not use it.
+    pub is_directory_stray: bool,
 }
 
 impl Default for RedisLayout {
@@ -34,6 +36,7 @@ impl Default for RedisLayout {
             saves: true,
             loads_truncated: true,
             in_working_directory: false,
+            is_directory_stray: false,
         }
     }
 }

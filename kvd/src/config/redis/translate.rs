@@ -286,6 +286,7 @@ impl Translation {
             saves: !self.is_save_off(),
             loads_truncated: self.is_on("aof-load-truncated") != Some(false),
             in_working_directory: !has_directory && (as_redis || !self.others.is_empty()),
+            is_directory_stray: false,
         }
     }
 

@@ -43,6 +43,16 @@ const FLOOR_DIVISOR: u64 = 20;
 const FLOOR_MIN: u64 = 16 << 20;
 const FLOOR_MAX: u64 = 256 << 20;
 
+/// What a node that takes no more writes leaves free for its next start.
+const STOPPING_FLOOR: u64 = 4 << 20;
+
+/// When a file is written.
+#[derive(Clone, Copy)]
+pub(in crate::node) enum FilePhase {
+    Serving,
+    Stopping,
+}
+
 /// The free space assumed on a file system that reports none.
 const UNKNOWN_FREE: u64 = i64::MAX as u64;
 
@@ -138,7 +148,16 @@ impl DiskGuard {
 
     /// Admits `bytes` of a temporary file, if the free space stays above the floor.
     pub(in crate::node) fn spend_on_file(&self, bytes: usize) -> bool {
+        self.spend_on_file_of(FilePhase::Serving, bytes)
+    }
+
+    /// Admits `bytes` of a file, if that leaves the space that the node needs in this phase.
+    pub(in crate::node) fn spend_on_file_of(&self, phase: FilePhase, bytes: usize) -> bool {
         let mut budget = self.lock();
+        let floor = match phase {
+            FilePhase::Serving => budget.floor,
+            FilePhase::Stopping => budget.floor.min(STOPPING_FLOOR),
+        };
         let free = budget.free.saturating_sub(bytes as u64);
         let fits = Budget {
             free,
@@ -146,7 +165,7 @@ impl DiskGuard {
             ..*budget
         }
         .available(0)
-            >= budget.floor;
+            >= floor;
         if fits {
             budget.free = free;
         }

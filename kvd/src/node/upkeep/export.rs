@@ -16,7 +16,7 @@ use kvd_core::storage::Store;
 
 use crate::env::Lane;
 use crate::node::core::Core;
-use crate::node::disk::DiskGuard;
+use crate::node::disk::{DiskGuard, FilePhase};
 use crate::node::read::Barrier;
 use crate::raft::apply::position::Position;
 use crate::raft::snapshot::spool::{SnapshotSource as _, Spool};
@@ -56,10 +56,12 @@ impl Exporter {
     pub(in crate::node) async fn export(
         &self,
         mut options: export::Options,
+        phase: FilePhase,
     ) -> Result<(String, Spool), Reply> {
         loop {
-            let written =
-                self.spool_guarded("RDB file", move |store, file| write(store, options, file));
+            let written = self.spool_guarded("RDB file", phase, move |store, file| {
+                write(store, options, file)
+            });
             match written.await? {
                 (Exported::Whole { summary }, spool) => return Ok((summary, spool)),
                 (Exported::Shard, _) => return refusal(SHARDED),
@@ -71,7 +73,7 @@ impl Exporter {
 
     /// As [`backup`](Self::backup), but fails rather than make the node refuse writes.
     pub(in crate::node) async fn guarded_backup(&self) -> Result<(u64, Spool), Reply> {
-        self.spool_guarded("snapshot", |store, file| {
+        self.spool_guarded("snapshot", FilePhase::Serving, |store, file| {
             let read = store.read_at_length().map_err(io::Error::other)?;
             snapshot::write(&read, read.mark(), file).map_err(io::Error::other)?;
             Ok(read.mark().index)
@@ -82,6 +84,7 @@ impl Exporter {
     async fn spool_guarded<T: Send + 'static>(
         &self,
         what: &str,
+        phase: FilePhase,
         write: impl FnOnce(&Store, &mut dyn Write) -> io::Result<T> + Send + 'static,
     ) -> Result<(T, Spool), Reply> {
         let core = self.core.clone();
@@ -91,7 +94,15 @@ impl Exporter {
         let job = move || {
             let store = core.machine.store();
             core.machine.snapshot_dir().spool_with(store, |file| {
-                write(store, &mut GuardedFile { file, disk, caller })
+                write(
+                    store,
+                    &mut GuardedFile {
+                        file,
+                        disk,
+                        phase,
+                        caller,
+                    },
+                )
             })
         };
         let written = self.writers.run(job).await;
@@ -145,6 +156,7 @@ fn write(store: &Store, options: export::Options, file: &mut dyn Write) -> io::R
 struct GuardedFile<'a> {
     file: &'a mut dyn Write,
     disk: Arc<DiskGuard>,
+    phase: FilePhase,
     caller: Weak<()>,
 }
 
@@ -153,7 +165,7 @@ impl Write for GuardedFile<'_> {
         if self.caller.strong_count() == 0 {
             return Err(io::Error::other("the client has disconnected"));
         }
-        if !self.disk.spend_on_file(bytes.len()) {
+        if !self.disk.spend_on_file_of(self.phase, bytes.len()) {
             return Err(io::Error::new(
                 io::ErrorKind::StorageFull,
                 "too little disk space on this node; free some, or use another member",

@@ -107,7 +107,7 @@ impl Dumps {
         if let Err(error) = self.try_save_at_stop().await {
             tracing::warn!(
                 %error,
-                "Redis would not find the current data in this directory; kvd's own is complete"
+                "Redis would not find the current data; kvd's own is complete"
             );
         }
     }
@@ -124,6 +124,11 @@ impl Dumps {
             dir.save_at_stop(spool)
         });
         let path = saved.await?;
+        if self.settings.get().redis_layout.is_directory_stray {
+            let path = path.display();
+            let reason = format!("Redis loads {path} only if --dir names its folder");
+            return Err(io::Error::other(reason));
+        }
         tracing::info!(file = %path.display(), "saved for Redis; {summary}");
         Ok(())
     }

@@ -6,15 +6,17 @@
 mod volume;
 
 use std::ffi::{OsStr, OsString};
+use std::fs;
 use std::path::{Path, PathBuf};
 
 use clap::ArgMatches;
 use kvd::config::{self, ArchiveLocation, RedisLayout, Values};
 use kvd::data_dir::is_reserved;
 use kvd::redis_dir::Record;
+use rustix::fs::Access;
 
 use self::volume::Volume;
-use crate::{privileges, stray_words};
+use crate::{logging, privileges, stray_words};
 
 /// The default `backup-dir`, in the data directory.
 const BACKUPS: &str = "backups";
@@ -46,8 +48,14 @@ pub(crate) fn prepare(args: &[OsString]) {
 pub(crate) fn hand_over_to_node(values: &Values) {
     let Some(volume) = Volume::open() else { return };
     give_data_directory(&volume, &values.directory, &values.redis_layout);
+    let backups = values.directory.join(BACKUPS);
     if let Some(folder) = &values.backup_dir {
         volume.give_folder(folder, has_own_prefix);
+    } else if is_foreign(&backups) && rustix::fs::access(&backups, Access::WRITE_OK).is_err() {
+        logging::print(format!(
+            "kvd: warning: {} has other files and keeps its owner, so SAVE needs another backup-dir\n",
+            backups.display()
+        ));
     }
     if let Some(Ok(ArchiveLocation::Directory(folder))) = values.archive.as_deref().map(str::parse)
     {
@@ -105,7 +113,19 @@ fn give_data_directory(volume: &Volume, directory: &Path, layout: &RedisLayout) 
     volume.give_folder(directory, |name| {
         name != BACKUPS && (is_of_node(name) || is_of_redis(name, layout))
     });
-    volume.give_folder(&directory.join(BACKUPS), has_own_prefix);
+    let backups = directory.join(BACKUPS);
+    if !is_foreign(&backups) {
+        volume.give_folder(&backups, has_own_prefix);
+    }
+}
+
+/// Whether a folder has files, and none of kvd's.
+fn is_foreign(folder: &Path) -> bool {
+    let list = || fs::read_dir(folder);
+    let entries = list().or_else(|_| privileges::as_root(list));
+    let entries = entries.into_iter().flatten().flatten();
+    let names: Vec<OsString> = entries.map(|entry| entry.file_name()).collect();
+    !names.is_empty() && !names.iter().any(|name| has_own_prefix(name))
 }
 
 fn give_plugins(volume: &Volume, path: &Path) {
@@ -131,7 +151,14 @@ fn give_paths_of_variables(volume: &Volume) {
 fn is_of_node(name: &OsStr) -> bool {
     let text = name.to_string_lossy();
     let finished = text.strip_suffix(".tmp").unwrap_or(&text);
-    is_reserved(Path::new(finished)) || finished == Record::FILE || has_own_prefix(name)
+    // Another service may be named after kvd.
+    let is_namesake = text.starts_with("kvd-")
+        && !(text.starts_with("kvd-scratch-")
+            || text.ends_with(".snap")
+            || text.ends_with(".part"));
+    is_reserved(Path::new(finished))
+        || finished == Record::FILE
+        || has_own_prefix(name) && !is_namesake
 }
 
 /// Also true of the names that extend one of Redis's, as `dump.rdb.old` and `dump-1.rdb` do.

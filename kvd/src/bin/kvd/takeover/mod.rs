@@ -158,6 +158,8 @@ impl<'a> Takeover<'a> {
     fn later_start(mut self) -> Result<()> {
         let mut changed = self.files.clone();
         changed.retain(|file| !self.record.knows(file));
+        let is_repeated = |file: &mut RedisFile| self.record.has_passed_over(file);
+        let repeated: Vec<RedisFile> = changed.extract_if(.., is_repeated).collect();
         if let Some(first) = changed.first() {
             let message = format!(
                 "{} has changed, and not by kvd; someone has restored it, or has run Redis here",
@@ -178,8 +180,11 @@ impl<'a> Takeover<'a> {
                     self.values.directory.join(&file.name).display(),
                     self.setting_for(&file.name)
                 );
+                self.record.note_passed_over(file);
             }
         }
+        // Each stop would otherwise move another copy aside.
+        self.files.retain(|file| !repeated.contains(file));
         let directory = &self.values.directory;
         self.record
             .replace(directory, self.files)
@@ -210,9 +215,12 @@ impl<'a> Takeover<'a> {
     fn ignore_files(mut self, reason: &str) -> Result<()> {
         self.find_missing_server();
         let directory = &self.values.directory;
-        for file in self.files.iter().filter(|file| !self.record.knows(file)) {
-            let path = directory.join(&file.name);
-            tracing::warn!(file = %path.display(), "this file is not imported: {reason}");
+        for file in &self.files {
+            if !self.record.knows(file) {
+                let path = directory.join(&file.name);
+                tracing::warn!(file = %path.display(), "this file is not imported: {reason}");
+                self.record.note_passed_over(file);
+            }
         }
         self.record
             .replace(directory, self.files)

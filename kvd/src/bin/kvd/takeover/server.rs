@@ -16,7 +16,9 @@ pub(super) fn last_writer(layout: &RedisLayout, paths: &[PathBuf]) -> Option<Ser
     let mut origins = Vec::new();
     let mut has_folder = false;
     let mut has_bare_commands = false;
-    for path in paths {
+    // Without `appendonly`, a folder is a leftover, perhaps of a newer server.
+    let is_used = |path: &&PathBuf| layout.append_only != Some(false) || !path.is_dir();
+    for path in paths.iter().filter(is_used) {
         if let Ok(parts) = fs::read_dir(path) {
             for part in parts.flatten() {
                 has_folder = true;
