@@ -148,6 +148,11 @@ impl Standing {
         self.wanted.subscribe()
     }
 
+    /// The last entry that was recorded as committed since the start.
+    pub(crate) fn committed(&self) -> Option<LogId> {
+        *self.committed.locked()
+    }
+
     /// The last committed entry, if it is of `term`. It then covers all commits of earlier leaders.
     pub fn committed_in(&self, term: u64) -> Option<LogId> {
         let committed = *self.committed.locked();

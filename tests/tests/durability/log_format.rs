@@ -117,6 +117,20 @@ fn a_lost_sector_of_the_last_flush_is_refused_unchanged_if_the_engine_has_its_wr
     assert!(fs::read(&file).unwrap() == bytes);
 }
 
+/// Damages the flush with a value of `x`, which a killed node has written last.
+fn lose_a_sector_of_the_value(node: &Node) {
+    let file = chunks(node).pop().unwrap();
+    let mut bytes = fs::read(&file).unwrap();
+    let is_value = |sector: &[u8]| *sector == [b'x'; 512];
+    let lost = 512 * bytes.chunks(512).position(is_value).unwrap();
+    bytes[lost..lost + 512].fill(0);
+    // The kill may have come after a later flush, which would prove the damage.
+    if let Some(later) = bytes[lost..].windows(4).position(|bytes| bytes == b"kvdF") {
+        bytes[lost + later..].fill(0);
+    }
+    fs::write(&file, &bytes).unwrap();
+}
+
 #[test]
 fn a_follower_that_has_lost_its_last_flush_gets_it_again_in_the_same_term() {
     let _shared = shared();
@@ -135,16 +149,7 @@ fn a_follower_that_has_lost_its_last_flush_gets_it_again_in_the_same_term() {
     // Of two members, both have a write that is acknowledged.
     assert_eq!(leader.client().call(&["SET", "a", &value]), Reply::Ok);
     follower.kill();
-    let file = chunks(follower).pop().unwrap();
-    let mut bytes = fs::read(&file).unwrap();
-    let is_value = |sector: &[u8]| *sector == [b'x'; 512];
-    let lost = 512 * bytes.chunks(512).position(is_value).unwrap();
-    bytes[lost..lost + 512].fill(0);
-    // The kill may have come after a later flush, which would prove the damage.
-    if let Some(later) = bytes[lost..].windows(4).position(|bytes| bytes == b"kvdF") {
-        bytes[lost + later..].fill(0);
-    }
-    fs::write(&file, &bytes).unwrap();
+    lose_a_sector_of_the_value(follower);
 
     follower.start();
     follower.await_log("an unfinished write at the end of the log was truncated");
@@ -152,4 +157,35 @@ fn a_follower_that_has_lost_its_last_flush_gets_it_again_in_the_same_term() {
     assert_equal_replicas(&nodes);
     assert_eq!(nodes[1].client().call(&["GET", "a"]), Reply::bulk(value));
     assert_eq!(nodes[0].info_number("raft_current_term"), term);
+}
+
+#[test]
+fn a_member_that_has_applied_a_write_which_its_cluster_has_lost_stops() {
+    let _shared = shared();
+    let temp = tempfile::tempdir().unwrap();
+    let mut nodes = [("node0", "redb"), ("node1", "memory"), ("node2", "redb")]
+        .map(|(name, backend)| Node::new(temp.path(), name, backend));
+    join(&mut nodes);
+    assert_equal_replicas(&nodes);
+    let [first, damaged, absent] = &mut nodes;
+    until("a chunk has marks", || {
+        have_marks(damaged).last() == Some(&true)
+    });
+    absent.kill();
+    let set = first.client().call(&["SET", "a", &"x".repeat(3000)]);
+    assert_eq!(set, Reply::Ok);
+    damaged.kill();
+    assert_eq!(first.terminate(), Some(exit::OK));
+    lose_a_sector_of_the_value(damaged);
+
+    for node in [damaged, absent] {
+        node.set_env("KVD_ELECTION_TIMEOUT", Some("250ms"));
+        node.spawn();
+    }
+    leader(&nodes);
+    let first = &mut nodes[0];
+    first.spawn();
+    until("the member exits", || first.exited().is_some());
+    assert_eq!(first.exited().unwrap().code(), Some(exit::CONFIG));
+    assert!(first.log().contains("its leader has another entry"));
 }

@@ -178,7 +178,14 @@ impl Lifecycle {
     ) -> Result<Running, StartError> {
         let core = &services.core;
         let watchdog = Arc::new(self.watchdog(core)?);
+        let fatal = self.setup.fatal.clone();
+        let divergence = transport::DivergenceCheck::new(
+            core.log.standing().clone(),
+            core.machine.position().log_id,
+            Box::new(move |reason| fatal(crate::exit_code::CONFIG, reason)),
+        );
         self.slot.set(Some(Arc::new(transport::PatientPort {
+            divergence: Arc::new(divergence),
             raft: Arc::new(core.raft.clone()),
             standing: core.log.standing().clone(),
         })));

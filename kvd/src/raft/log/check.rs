@@ -94,14 +94,10 @@ pub(super) struct Checked {
 }
 
 /// Reads the chunk files in `dir` up to the first invalid record. `T` decides whether the visitor
-/// gets the payloads of entries. What it has read is durable.
+/// gets the payloads of entries.
 pub(super) fn check<T: RecordTypes>(dir: &Path, visit: Visitor<'_>) -> io::Result<Checked> {
     let mut checked = Checked::new();
     let files = chunks(dir)?;
-    // Any earlier file was synced before its successor was created.
-    if let Some((_, last)) = files.last() {
-        crate::page_cache::reconcile_file(last)?;
-    }
     let count = files.len();
     for (n, (start, path)) in files.into_iter().enumerate() {
         let file = File::open(&path)?;

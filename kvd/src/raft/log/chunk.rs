@@ -15,6 +15,7 @@ use super::flush_mark::new_salt;
 use super::journal::JournalState;
 use super::record::{Body, Id, LogTypes, Nothing, OutlineTypes, StoredVote};
 use crate::fs::sync_dir;
+use crate::page_cache;
 use crate::raft::codec::proposal_payload_bytes;
 use crate::raft::types::{LogId, Proposal, Vote};
 
@@ -169,6 +170,15 @@ pub(super) fn chunks(dir: &Path) -> io::Result<Vec<(u64, PathBuf)>> {
     Ok(files)
 }
 
+/// Makes the files in `dir` durable as a reader sees them. Nothing may write the log meanwhile.
+pub(super) fn reconcile(dir: &Path) -> io::Result<()> {
+    // Any earlier file was synced before its successor was created.
+    match chunks(dir)?.last() {
+        Some((_, last)) => page_cache::reconcile_file(last),
+        None => Ok(()),
+    }
+}
+
 /// The opened chunks of a log. Payloads stay in the files: most are read again at most once.
 pub(super) struct Opened {
     pub(super) state: JournalState,
@@ -181,6 +191,7 @@ pub(super) struct Opened {
 impl Opened {
     /// Checks and opens the chunks in `dir`, and removes a torn flush. A damaged log is not changed.
     pub(super) fn open(dir: &Path) -> io::Result<Self> {
+        reconcile(dir)?;
         let mut entries = VecDeque::new();
         let mut checked = check::<OutlineTypes>(dir, &mut |span, bytes, change| {
             index(&mut entries, span, bytes, &change);

@@ -64,13 +64,15 @@ pub fn scan(dir: &Path, visit: &mut dyn FnMut(&Record)) -> io::Result<Scan> {
     Ok(scan_chunks(dir, visit)?.scan)
 }
 
-/// As [`scan`], and checks that the log belongs to `owner`, if that is known.
+/// As [`scan`], and checks that the log belongs to `owner`, if that is known. The caller holds the
+/// directory's lock. What this has read is durable.
 pub(crate) fn scan_of(
     dir: &Path,
     owner: Option<Identity>,
     visit: &mut dyn FnMut(&Record),
 ) -> Result<Scanned, OpenError> {
     let format = owner.map(|owner| format::read(dir, owner)).transpose()?;
+    super::chunk::reconcile(&dir.join(CHUNKS)).map_err(OpenError::io(dir))?;
     let mut scanned = scan_chunks(dir, visit).map_err(|error| OpenError::of(dir, error))?;
     if let Some(Found::Unreadable(reason)) = format {
         scanned.refusal = Some(reason.clone());

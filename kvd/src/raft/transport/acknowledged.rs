@@ -12,6 +12,8 @@ pub(super) struct Acknowledged {
     member: String,
     #[new(default)]
     last: Option<LogId>,
+    #[new(default)]
+    reported: Option<LogId>,
 }
 
 impl Acknowledged {
@@ -21,6 +23,9 @@ impl Acknowledged {
             Ok(matched) => self.last = *matched,
             Err(AppendError::Conflict { log_id, .. }) if Some(*log_id) <= self.last => {
                 self.last = None;
+                if self.reported.replace(*log_id) == Some(*log_id) {
+                    return;
+                }
                 tracing::warn!(
                     member = %self.member,
                     index = log_id.index,

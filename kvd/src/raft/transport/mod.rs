@@ -21,6 +21,7 @@ mod acknowledged;
 mod answers;
 mod auth;
 mod client;
+mod divergence;
 mod frame;
 mod handshake;
 mod keyring;
@@ -41,6 +42,7 @@ use tokio::runtime::Handle;
 
 pub use auth::{Auth, NoAuth, Secret};
 pub use client::{PeerConn, Peers, RequestClient};
+pub(crate) use divergence::DivergenceCheck;
 pub use frame::WireError;
 pub use handshake::{Gate, Hello, Identity, Refusal, RefusalCode, Welcome};
 #[doc(hidden)]

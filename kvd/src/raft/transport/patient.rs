@@ -5,11 +5,14 @@
 //!
 //! A transfer of leadership must not wait for promises either, so its messages release the node.
 
+use std::future::ready;
 use std::sync::Arc;
 
+use futures_util::StreamExt as _;
 use openraft::base::BoxStream;
 use openraft::raft::{VoteRequest, VoteResponse};
 
+use super::divergence::DivergenceCheck;
 use super::message::{Append, Appended, Transfer, Transferred};
 use super::server::{Handled, PortError, RaftPort, Responses};
 use super::transfer::Snapshot;
@@ -19,14 +22,20 @@ use crate::raft::{Standing, TypeConfig, Vote};
 pub(crate) struct PatientPort {
     pub(crate) raft: Arc<dyn RaftPort>,
     pub(crate) standing: Arc<Standing>,
+    pub(crate) divergence: Arc<DivergenceCheck>,
 }
 
 impl RaftPort for PatientPort {
     fn stream_append(&self, requests: BoxStream<'static, Append>) -> Responses {
-        self.raft.stream_append(requests)
+        let divergence = self.divergence.clone();
+        let passed = requests.take_while(move |request| ready(divergence.passes(request)));
+        self.raft.stream_append(passed.boxed())
     }
 
     fn append(&self, request: Append) -> Handled<Appended> {
+        if !self.divergence.passes(&request) {
+            return Box::pin(async { Err(PortError("its log has diverged".to_owned())) });
+        }
         self.raft.append(request)
     }
 

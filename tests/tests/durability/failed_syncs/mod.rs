@@ -87,7 +87,7 @@ fn writes_after_a_failed_sync_of_a_start_survive_a_loss_of_power() {
 }
 
 /// The log gets only the command, so no other file than a checkpoint's has these bytes.
-const INVERSE: [u8; 40_000] = [!b'x'; _];
+static INVERSE: [u8; 40_000] = [!b'x'; _];
 
 /// `checkpoint` makes the node try to store [`INVERSE`].
 fn fail_a_checkpoint(volume: &Volume, node: &mut Node, checkpoint: impl FnOnce(&mut Node)) {
