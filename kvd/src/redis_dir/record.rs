@@ -36,8 +36,8 @@ pub struct Record {
     /// The dump of a save that a stop has kept.
     #[serde(default)]
     saved: Option<RedisFile>,
-    /// The last file of each name that a start has passed over with a warning, and that the node did
-    /// not write. A script may copy it in before each start.
+    /// The files that a start has passed over with a warning, and that every start since has found. A
+    /// script may copy them in each time. The node did not write them.
     #[serde(default)]
     passed_over: Vec<RedisFile>,
     /// The birth hash of the file to which the node wrote this record.
@@ -156,9 +156,16 @@ impl Record {
 
     /// Whether a start has passed over these contents under this name.
     pub fn has_passed_over(&self, file: &RedisFile) -> bool {
-        let is_same =
-            |other: &RedisFile| other.name == file.name && other.contents == file.contents;
-        self.passed_over.iter().any(is_same)
+        self.passed_over.iter().any(|other| other.is_copy_of(file))
+    }
+
+    /// Forgets the files that were passed over, unless they are `present`. Returns whether that changes
+    /// anything, which takes effect with the next [`Self::replace`].
+    pub fn retain_passed_over(&mut self, present: &[RedisFile]) -> bool {
+        let count = self.passed_over.len();
+        self.passed_over
+            .retain(|file| present.iter().any(|other| other.is_copy_of(file)));
+        self.passed_over.len() < count
     }
 
     /// Whether even the file's metadata is as recorded.
@@ -265,6 +272,10 @@ impl RedisFile {
             is_own: true,
             is_from_stop: occasion == Occasion::Stop,
         })
+    }
+
+    fn is_copy_of(&self, other: &RedisFile) -> bool {
+        self.name == other.name && self.contents == other.contents
     }
 
     /// `None` unless the node wrote it.

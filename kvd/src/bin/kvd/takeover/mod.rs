@@ -167,7 +167,8 @@ impl<'a> Takeover<'a> {
             );
             return Err(self.refusal(message, &changed));
         }
-        if !self.find_missing_server() && self.record.files() == self.files {
+        let has_forgotten = self.record.retain_passed_over(&self.files);
+        if !self.find_missing_server() && !has_forgotten && self.record.files() == self.files {
             return Ok(());
         }
         // A restore that keeps the file's number and time looks like a change of its owner.
