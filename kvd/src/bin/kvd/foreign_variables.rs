@@ -14,7 +14,8 @@ pub(crate) fn warnings(args: &[OsString], values: &Values) -> Vec<String> {
     let line = line.to_string_lossy();
     let mut warnings = Vec::new();
     for (name, value) in std::env::vars_os() {
-        let (name, value) = (name.to_string_lossy(), value.to_string_lossy());
+        let name = name.to_string_lossy();
+        let value = value.to_string_lossy();
         let suffix = name.strip_prefix("REDIS_").or(name.strip_prefix("VALKEY_"));
         let is_passed_on = || value.split_whitespace().all(|word| line.contains(word));
         let (remedy, has_effect) = match suffix {

@@ -12,7 +12,7 @@ pub(super) struct Usage {
     pub(super) machine_bytes: u64,
     pub(super) user_seconds: f64,
     pub(super) system_seconds: f64,
-    /// Of the child processes that have ended. Only a plugin could start one.
+    /// The CPU time of the child processes that have ended. Only a plugin could start one.
     pub(super) children_user_seconds: f64,
     pub(super) children_system_seconds: f64,
 }

@@ -9,7 +9,7 @@ use crate::server::logins::Logins;
 use crate::server::session::Session;
 
 pub(crate) struct EarlySetup {
-    /// Of the last successful login.
+    /// The credentials of the last successful login.
     pub(super) credentials: Option<Credentials>,
     pub(super) protocol: Protocol,
     pub(super) db: Db,
