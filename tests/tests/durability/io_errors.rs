@@ -106,6 +106,22 @@ fn the_cluster_survives_a_members_log_or_engine_error() {
     }
 }
 
+/// Linux reports a failed writeback to the first sync after it, which may be that of the next start.
+#[test]
+fn a_start_goes_on_if_only_its_first_sync_of_the_log_fails() {
+    let _shared = shared();
+    let temp = tempfile::tempdir().unwrap();
+    let mut nodes = [fallible(temp.path(), "node0", "memory")];
+    nodes[0].start();
+    survive(&mut nodes, &Writes::default(), |nodes| {
+        let node = &mut nodes[0];
+        node.kill();
+        fs::write(armed(node), "sync-once /log/").unwrap();
+        node.start();
+        assert!(!armed(node).exists(), "no sync has failed");
+    });
+}
+
 /// A read error says nothing about the data, so the message must not advise a wipe.
 #[test]
 fn a_disk_error_at_startup_exits_with_the_io_code() {

@@ -24,7 +24,10 @@ pub(super) const FLOOR_BYTES: u64 = 16 << 20;
 /// A disk fault, in the syntax of `preload/fail_io.c`.
 pub(super) struct Armed {
     once: bool,
-    /// The one-shot sync failure has fired in the current process.
+    /// The process that had finished its start when the fault was injected.
+    started_pid: Option<u32>,
+    /// The one-shot sync failure has fired in that process. A start may survive one, because it takes
+    /// the failure for that of an earlier process, and compares the file with the disk.
     pub(super) has_failed: bool,
 }
 
@@ -50,6 +53,7 @@ pub(super) enum Damage {
 impl Cluster<'_> {
     /// Injects a fault into a member's disk.
     pub(super) fn arm(&mut self, n: usize, what: &str) {
+        let started_pid = self.started_pid(n);
         // Replace the file atomically, since the node may read it at any time.
         let (file, new) = (self.beside(n, "fails"), self.beside(n, "fails-new"));
         fs::write(&new, what).unwrap();
@@ -58,8 +62,19 @@ impl Cluster<'_> {
         state.fallible = true;
         state.armed = Some(Armed {
             once: what.starts_with("sync-once"),
+            started_pid,
             has_failed: false,
         });
+    }
+
+    /// A member's process, if it has finished its start. A paused one would answer no request.
+    fn started_pid(&self, n: usize) -> Option<u32> {
+        let pid = self.nodes[n].pid()?;
+        let log = self.nodes[n].log();
+        let (_, since_start) = log.rsplit_once(&format!(" pid={pid} "))?;
+        since_start
+            .contains("Ready to accept connections")
+            .then_some(pid)
     }
 
     /// Whether the one-shot sync failure has fired.
@@ -81,10 +96,12 @@ impl Cluster<'_> {
         self.end_delay(n);
         // Removing the file disarms the fault, including a one-shot that has not fired.
         let is_unfired = fs::remove_file(self.beside(n, "fails")).is_ok();
-        let runs = self.nodes[n].pid().is_some();
+        let pid = self.nodes[n].pid();
         let armed = &mut self.states[n].armed;
         match armed {
-            Some(armed) if armed.once && runs && !is_unfired => armed.has_failed = true,
+            Some(armed) if armed.once && pid.is_some() && !is_unfired => {
+                armed.has_failed = armed.started_pid == pid;
+            }
             _ => *armed = None,
         }
         if let Some(filler) = self.states[n].filler.take() {
