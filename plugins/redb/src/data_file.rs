@@ -11,7 +11,7 @@ use redb::backends::FileBackend;
 use redb::{BackendError, StorageBackend};
 
 use crate::error::{from_redb, note_failure};
-use crate::write_behind::{Backlog, WriteBehind};
+use crate::write_behind::{WriteBehind, Writeback};
 
 /// Wraps redb's `FileBackend` and changes how it syncs.
 #[derive(Debug)]
@@ -47,8 +47,8 @@ impl DataFile {
     }
 
     /// The parts not yet written to disk.
-    pub(crate) fn backlog(&self) -> Arc<Backlog> {
-        self.behind.backlog()
+    pub(crate) fn writeback(&self) -> Arc<Writeback> {
+        self.behind.writeback()
     }
 
     fn with(options: &mut OpenOptions, path: &Path) -> Result<Self> {

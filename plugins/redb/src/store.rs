@@ -14,7 +14,7 @@ use redb::{
 
 use crate::data_file::DataFile;
 use crate::error::from_redb;
-use crate::write_behind::Backlog;
+use crate::write_behind::Writeback;
 
 const DATA: TableDefinition<'static, &[u8], &[u8]> = TableDefinition::new("data");
 const MARK: TableDefinition<'static, (), &[u8]> = TableDefinition::new("mark");
@@ -46,7 +46,7 @@ const READ_AHEAD_MIN: u64 = 64 << 20;
 pub(crate) struct Store {
     db: Database,
     path: PathBuf,
-    backlog: Arc<Backlog>,
+    writeback: Arc<Writeback>,
     /// The most bytes of pages that one transaction may dirty.
     piece_bytes: usize,
     /// The changes of the running batch up to the end of its current transaction.
@@ -57,12 +57,12 @@ impl Store {
     /// Creates a new file at `path`.
     pub(crate) fn create(path: &Path, cache_bytes: usize) -> Result<Store> {
         let file = DataFile::create(path)?;
-        let backlog = file.backlog();
+        let writeback = file.writeback();
         let db = Builder::new()
             .set_cache_size(cache_bytes)
             .create_with_backend(file)
             .map_err(from_redb)?;
-        Store::with_database(db, path, backlog, cache_bytes)
+        Store::with_database(db, path, writeback, cache_bytes)
     }
 
     /// Opens the existing file at `path`, and repairs it after a crash. Verifies every page's
@@ -74,7 +74,7 @@ impl Store {
             // Data that does not fit in memory would be read twice.
             file.read_ahead(READ_AHEAD_MIN.max(cache_bytes as u64))?;
         }
-        let backlog = file.backlog();
+        let writeback = file.writeback();
         let db = Builder::new()
             .set_cache_size(cache_bytes)
             .set_check_integrity_on_open(check)
@@ -85,14 +85,14 @@ impl Store {
             // commit, each later open would repair the file again.
             commit_durably(db.begin_write().map_err(from_redb)?)?;
         }
-        Store::with_database(db, path, backlog, cache_bytes)
+        Store::with_database(db, path, writeback, cache_bytes)
     }
 
     /// Wraps an open database with a cache of `cache_bytes`; creates the tables if there are none.
     pub(crate) fn with_database(
         db: Database,
         path: &Path,
-        backlog: Arc<Backlog>,
+        writeback: Arc<Writeback>,
         cache_bytes: usize,
     ) -> Result<Store> {
         let txn = db.begin_read().map_err(from_redb)?;
@@ -107,7 +107,7 @@ impl Store {
         Ok(Store {
             db,
             path: path.to_owned(),
-            backlog,
+            writeback,
             // Half of the cache holds dirty pages, and some of those are branch pages.
             piece_bytes: cache_bytes / 4,
             begun_changes: AtomicUsize::new(0),
@@ -191,7 +191,7 @@ impl Store {
         let mut shorter = 0;
         for op in batch {
             // Any change may spill pages. Wait between changes, where redb holds no locks.
-            self.backlog.room().map_err(from_redb)?;
+            self.writeback.room().map_err(from_redb)?;
             match *op {
                 Op::Put(key, value) => {
                     let before = table.insert(key, value).map_err(from_redb)?;

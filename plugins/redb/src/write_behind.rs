@@ -22,16 +22,16 @@ const BEHIND: u64 = 16 << 20;
 /// Changes block above this many dirty bytes.
 const BEHIND_MAX: u64 = 32 << 20;
 
-/// The writeback thread and its backlog.
+/// The writeback thread, and what it has left to write.
 #[derive(Debug)]
 pub(crate) struct WriteBehind {
-    backlog: Arc<Backlog>,
+    writeback: Arc<Writeback>,
     thread: Option<JoinHandle<()>>,
 }
 
 /// The file's dirty ranges.
 #[derive(Debug, Default)]
-pub(crate) struct Backlog {
+pub(crate) struct Writeback {
     state: Mutex<State>,
     changed: Condvar,
 }
@@ -46,7 +46,7 @@ struct State {
     failure: Option<io::Error>,
 }
 
-impl Backlog {
+impl Writeback {
     fn lock(&self) -> MutexGuard<'_, State> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -89,8 +89,8 @@ impl Backlog {
 impl WriteBehind {
     /// Starts writing back the ranges of `file` that are reported to [`written`](Self::written).
     pub(crate) fn start(file: File) -> io::Result<Self> {
-        let backlog = Arc::<Backlog>::default();
-        let known = Arc::clone(&backlog);
+        let writeback = Arc::<Writeback>::default();
+        let known = Arc::clone(&writeback);
         let follow = move || {
             while let Some(piece) = known.piece() {
                 // A failure here also fails the next sync, which uses another descriptor.
@@ -107,36 +107,36 @@ impl WriteBehind {
             .name("kvd-redb-write".to_owned())
             .spawn(follow)?;
         Ok(WriteBehind {
-            backlog,
+            writeback,
             thread: Some(thread),
         })
     }
 
-    pub(crate) fn backlog(&self) -> Arc<Backlog> {
-        Arc::clone(&self.backlog)
+    pub(crate) fn writeback(&self) -> Arc<Writeback> {
+        Arc::clone(&self.writeback)
     }
 
     /// Records a write of `len` bytes at `offset`.
     pub(crate) fn written(&self, offset: u64, len: usize) {
-        let mut state = self.backlog.lock();
+        let mut state = self.writeback.lock();
         let was_due = state.dirty.bytes() > BEHIND;
         state.dirty.add(offset, len as u64);
         if !was_due && state.dirty.bytes() > BEHIND {
-            self.backlog.changed.notify_all();
+            self.writeback.changed.notify_all();
         }
     }
 
     /// The remaining dirty pieces, for a sync. The thread pauses until the result is dropped.
     pub(crate) fn rest(&self) -> Rest<'_> {
-        self.backlog.lock().syncs += 1;
-        Rest(&self.backlog)
+        self.writeback.lock().syncs += 1;
+        Rest(&self.writeback)
     }
 }
 
 impl Drop for WriteBehind {
     fn drop(&mut self) {
-        self.backlog.lock().has_ended = true;
-        self.backlog.changed.notify_all();
+        self.writeback.lock().has_ended = true;
+        self.writeback.changed.notify_all();
         if let Some(thread) = self.thread.take() {
             // It does not panic, and nothing depends on it.
             drop(thread.join());
@@ -145,7 +145,7 @@ impl Drop for WriteBehind {
 }
 
 /// The pieces that a sync writes.
-pub(crate) struct Rest<'a>(&'a Backlog);
+pub(crate) struct Rest<'a>(&'a Writeback);
 
 impl Iterator for Rest<'_> {
     type Item = Range<u64>;
@@ -179,7 +179,7 @@ mod tests {
         for part in 0..parts {
             behind.written(part * PART, PART as usize);
         }
-        while behind.backlog.lock().dirty.bytes() > BEHIND {
+        while behind.writeback.lock().dirty.bytes() > BEHIND {
             thread::yield_now();
         }
         let mut rest = behind.rest();
@@ -195,18 +195,18 @@ mod tests {
         let (_reader, pipe) = io::pipe().unwrap();
         let behind = WriteBehind::start(std::os::fd::OwnedFd::from(pipe).into()).unwrap();
         behind.written(0, 2 * BEHIND_MAX as usize);
-        assert!(behind.backlog.room().is_err());
+        assert!(behind.writeback.room().is_err());
     }
 
     #[test]
     fn changes_block_on_a_large_backlog_except_during_a_sync() {
         let behind = start();
         behind.written(0, 64 * BEHIND_MAX as usize);
-        behind.backlog.room().unwrap();
-        assert!(behind.backlog.lock().dirty.bytes() <= BEHIND_MAX);
+        behind.writeback.room().unwrap();
+        assert!(behind.writeback.lock().dirty.bytes() <= BEHIND_MAX);
         let _rest = behind.rest();
         behind.written(0, 2 * BEHIND_MAX as usize);
-        behind.backlog.room().unwrap();
-        assert!(behind.backlog.lock().dirty.bytes() > BEHIND_MAX);
+        behind.writeback.room().unwrap();
+        assert!(behind.writeback.lock().dirty.bytes() > BEHIND_MAX);
     }
 }

@@ -24,7 +24,7 @@ const URGENT_AFTER: Duration = Duration::from_secs(300);
 pub(crate) struct WritebackFile {
     file: File,
     len: u64,
-    pace: FilePace,
+    pieces: PieceWriter,
 }
 
 impl WritebackFile {
@@ -32,7 +32,7 @@ impl WritebackFile {
         WritebackFile {
             file,
             len: 0,
-            pace: FilePace::new(),
+            pieces: PieceWriter::new(),
         }
     }
 
@@ -41,7 +41,7 @@ impl WritebackFile {
     pub(super) fn of_read(file: File, needs_before_images: bool) -> Self {
         let mut file = Self::new(file);
         if needs_before_images {
-            file.pace.first_backlog = 1.0;
+            file.pieces.first_backlog = 1.0;
         }
         file
     }
@@ -55,7 +55,7 @@ impl WritebackFile {
     fn end_piece(&mut self) -> io::Result<()> {
         let start = self.len - PIECE;
         let previous = start.saturating_sub(PIECE)..start;
-        self.pace.write_back(&self.file, previous)?;
+        self.pieces.write_back(&self.file, previous)?;
         begin_write_out(&self.file, start..self.len)
     }
 }
@@ -78,15 +78,15 @@ impl Write for WritebackFile {
 
 /// Writes back a whole file, so that little is left for its sync.
 pub(super) fn write_back_all(file: &File) -> io::Result<()> {
-    let mut pace = FilePace::new();
+    let mut pieces = PieceWriter::new();
     for start in (0..file.metadata()?.len()).step_by(PIECE as usize) {
-        pace.write_back(file, start..start + PIECE)?;
+        pieces.write_back(file, start..start + PIECE)?;
     }
     Ok(())
 }
 
 /// The times of the stopwatch by which one file yields to the log.
-struct FilePace {
+struct PieceWriter {
     began: Duration,
     /// The end of the last pause.
     resumed: Duration,
@@ -94,10 +94,10 @@ struct FilePace {
     first_backlog: f64,
 }
 
-impl FilePace {
+impl PieceWriter {
     fn new() -> Self {
         let now = env::stopwatch();
-        FilePace {
+        PieceWriter {
             began: now,
             resumed: now,
             first_backlog: 0.0,
@@ -132,7 +132,7 @@ mod tests {
     fn the_backlog_grows_with_the_age_unless_before_images_fill_it_at_once() {
         let backlog = |needs_before_images, age| {
             let file = WritebackFile::of_read(tempfile::tempfile().unwrap(), needs_before_images);
-            file.pace.backlog_at(file.pace.began + age)
+            file.pieces.backlog_at(file.pieces.began + age)
         };
         assert_eq!(backlog(false, Duration::ZERO), 0.0);
         assert_eq!(backlog(false, URGENT_AFTER / 2), 0.5);

@@ -10,7 +10,7 @@ use super::link::{Link, host_and_port};
 use super::mover::Mover;
 use super::probe::is_client_port;
 use super::shards::Shards;
-use super::{GRACE, PATIENCE, PaceFlags};
+use super::{GRACE, MoverFlags, PATIENCE};
 use crate::client::retry::{catch_signals, retry};
 use crate::client::{Cause, Endpoint, SlotSet, text};
 use crate::output::{self, printable, say};
@@ -38,7 +38,7 @@ pub(super) struct AddFlags {
     #[arg(long)]
     rebalance: bool,
     #[command(flatten)]
-    pace: PaceFlags,
+    moving: MoverFlags,
 }
 
 pub(super) fn add(seed: &Endpoint, flags: &AddFlags, is_dry: bool, is_confirmed: bool) -> Result {
@@ -68,7 +68,7 @@ pub(super) fn add(seed: &Endpoint, flags: &AddFlags, is_dry: bool, is_confirmed:
         }
         None => retry(GRACE, || enlist(&mut shards, &check))?,
     };
-    let mut mover = Mover::new(flags.pace, is_dry);
+    let mut mover = Mover::new(flags.moving, is_dry);
     let is_new = shards.status.named(&name).is_none();
     if !is_new {
         say!("this cluster is {} already", printable(&name));
@@ -112,7 +112,7 @@ pub(crate) fn spread(seed: &Endpoint, raft_addrs: &[String]) -> Result<(), Faile
     }
     retry(PATIENCE, || shards.refresh())?;
     if shards.status.shards.iter().any(|it| it.slots.is_empty()) {
-        let mut mover = Mover::new(PaceFlags::default(), false);
+        let mut mover = Mover::new(MoverFlags::default(), false);
         mover.is_quiet = true;
         retry(PATIENCE, || {
             mover.reach(&mut shards, Goal::Balance(Vec::new()))

@@ -82,14 +82,14 @@ enum ShardCommand {
         #[arg(long, value_name = "SHARD=WEIGHT", value_delimiter = ',')]
         weight: Vec<Weight>,
         #[command(flatten)]
-        pace: PaceFlags,
+        moving: MoverFlags,
     },
     /// Move a shard's slots to the others, and remove it
     Remove {
         /// Name of the shard
         shard: String,
         #[command(flatten)]
-        pace: PaceFlags,
+        moving: MoverFlags,
     },
     /// Let restored, empty or fenced clusters take the place of shards
     Replace(replace::ReplaceFlags),
@@ -131,12 +131,12 @@ struct MoveFlags {
     #[arg(long, requires = "from", conflicts_with_all = ["slots", "key"], value_parser = clap::value_parser!(u16).range(1..=16384))]
     count: Option<u16>,
     #[command(flatten)]
-    pace: PaceFlags,
+    moving: MoverFlags,
 }
 
 /// How slots are moved.
 #[derive(Debug, Clone, Copy, Default, clap::Args)]
-struct PaceFlags {
+struct MoverFlags {
     /// Maximum bytes to move per second, such as 10mb [default: no limit]
     #[arg(long, value_name = "SIZE", value_parser = config::parse_rate)]
     rate: Option<u64>,
@@ -152,17 +152,17 @@ struct PaceFlags {
 pub(crate) fn run(flags: &ShardFlags) -> Result<(), Failed> {
     let seed = flags.connect.endpoint()?;
     let is_dry = flags.dry_run;
-    let reach = |goal: Goal, pace| {
+    let reach = |goal: Goal, moving| {
         let mut shards = Shards::open(&seed)?;
         catch_signals()?;
-        Mover::new(pace, is_dry).reach(&mut shards, goal)
+        Mover::new(moving, is_dry).reach(&mut shards, goal)
     };
     match &flags.command {
         ShardCommand::List { json } => list::list(&seed, *json),
         ShardCommand::Add(add) => add::add(&seed, add, is_dry, flags.yes),
-        ShardCommand::Move(flags) => reach(flags.goal(), flags.pace),
-        ShardCommand::Rebalance { weight, pace } => reach(Goal::Balance(weight.clone()), *pace),
-        ShardCommand::Remove { shard, pace } => remove::remove(&seed, shard, *pace, is_dry),
+        ShardCommand::Move(flags) => reach(flags.goal(), flags.moving),
+        ShardCommand::Rebalance { weight, moving } => reach(Goal::Balance(weight.clone()), *moving),
+        ShardCommand::Remove { shard, moving } => remove::remove(&seed, shard, *moving, is_dry),
         ShardCommand::Replace(replace) => replace::replace(&seed, replace, is_dry),
         ShardCommand::Claim { slots } => replace::claim(&seed, slots, is_dry),
         ShardCommand::Call { words } => call::call(&seed, words, is_dry),

@@ -18,7 +18,7 @@ use super::reservation::Reservation;
 use super::shards::Shards;
 use super::throttle::Throttle;
 use super::users::{self, DROP_HINT};
-use super::{GRACE, PATIENCE, PaceFlags};
+use super::{GRACE, MoverFlags, PATIENCE};
 use crate::Result;
 use crate::client::retry::{check_stop, persist, retry, wait_until};
 use crate::client::{Cause, SlotSet, field, items};
@@ -45,11 +45,11 @@ pub(super) struct Mover {
 type Plan = Vec<(Transfer, Size)>;
 
 impl Mover {
-    pub(super) fn new(pace: PaceFlags, is_dry: bool) -> Self {
+    pub(super) fn new(moving: MoverFlags, is_dry: bool) -> Self {
         Mover {
-            is_forced: pace.force,
-            may_drop_login: pace.allow_no_login,
-            throttle: Throttle::new(pace.rate),
+            is_forced: moving.force,
+            may_drop_login: moving.allow_no_login,
+            throttle: Throttle::new(moving.rate),
             is_dry,
             is_quiet: false,
             reservation: Reservation::new(),

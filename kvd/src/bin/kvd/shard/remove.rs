@@ -3,13 +3,13 @@
 use super::goal::Goal;
 use super::mover::Mover;
 use super::shards::Shards;
-use super::{GRACE, PATIENCE, PaceFlags};
+use super::{GRACE, MoverFlags, PATIENCE};
 use crate::Result;
 use crate::client::Endpoint;
 use crate::client::retry::{catch_signals, retry};
 use crate::output::say;
 
-pub(super) fn remove(seed: &Endpoint, name: &str, pace: PaceFlags, is_dry: bool) -> Result {
+pub(super) fn remove(seed: &Endpoint, name: &str, moving: MoverFlags, is_dry: bool) -> Result {
     let mut shards = Shards::open(seed)?;
     retry(GRACE, || shards.refresh())?;
     if let Err(unknown) = shards.find(name) {
@@ -20,7 +20,7 @@ pub(super) fn remove(seed: &Endpoint, name: &str, pace: PaceFlags, is_dry: bool)
         return Ok(());
     }
     catch_signals()?;
-    let mut mover = Mover::new(pace, is_dry);
+    let mut mover = Mover::new(moving, is_dry);
     mover.reach(&mut shards, Goal::Drain(name.to_owned()))?;
     if is_dry {
         say!("would remove {name}");
