@@ -36,6 +36,39 @@ pub fn estimate_live_bytes(read: &dyn Read, seed: u64) -> Result<u64, Failure> {
     })
 }
 
+/// Estimates how many of the `live_bytes` of the state `before` are gone in the state `now`. It
+/// compares only counts, so it misses records that have become shorter.
+pub fn estimate_deleted_bytes(
+    before: &dyn Read,
+    live_bytes: u64,
+    now: &dyn Read,
+) -> Result<u64, Failure> {
+    let before = Contents::count(before)?;
+    let now = Contents::count(now)?;
+    let record_bytes = live_bytes.saturating_sub(before.page_bytes) / before.records.max(1);
+    let deleted_records = before.records.saturating_sub(now.records);
+    Ok(before.page_bytes.saturating_sub(now.page_bytes) + deleted_records * record_bytes)
+}
+
+/// What all databases hold together.
+#[derive(Default)]
+struct Contents {
+    records: u64,
+    page_bytes: u64,
+}
+
+impl Contents {
+    fn count(read: &dyn Read) -> Result<Self, Failure> {
+        let databases = Databases::read(read)?;
+        let mut contents = Contents::default();
+        for db in databases.in_use() {
+            contents.records += View::of_database(read, &databases, db, 0, 0).records_len()?;
+            contents.page_bytes += databases[db].page_bytes;
+        }
+        Ok(contents)
+    }
+}
+
 fn estimate_table(read: &dyn Read, databases: &Databases, seed: u64) -> Result<u64, Failure> {
     let estimate = |db| {
         let records = View::of_database(read, databases, db, 0, 0).records_len()?;

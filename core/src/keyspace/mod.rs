@@ -36,7 +36,7 @@ pub use encoding::{hash48, slot};
 pub use expiry_floor::ExpiryFloor;
 pub(crate) use indexes::{CatalogHash, DueKey};
 pub use limits::{KEY_BYTES_MAX, Limits, Misfit};
-pub use live_size::{estimate_live_bytes, measure_live_bytes};
+pub use live_size::{estimate_deleted_bytes, estimate_live_bytes, measure_live_bytes};
 pub use record::{Kind, RecordMeta, State, Version};
 pub use slots::{Ownership, Phase, SlotRange, SlotSet, SlotState, SlotUse, Verdict};
 pub use sweep::{Leftovers, Sweeper, sweep};

@@ -33,7 +33,7 @@ mod warm;
 
 pub use before_images::KEPT_BYTES_MAX;
 pub use call_stats::{Call, Cost, Costs, READS_PER_SAMPLE, Stopwatch};
-pub use deltas::{DELETIONS_MAX, DeltaCounts, DeltaLimits};
+pub use deltas::{DELETIONS_MAX, DELTAS_DUE, DELTAS_MAX, DeltaCounts, DeltaLimits};
 pub use key_count::KeyCount;
 pub use kvd_plugin_api::{Caps, Error, ErrorKind, Feed, Flow, Limits, Mark, Op, Range, Result};
 pub use memory::MemoryEngine;

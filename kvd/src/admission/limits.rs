@@ -118,7 +118,7 @@ const _: () = {
     assert!(REVIEW_INTERVAL.as_millis() <= WAKE_INTERVAL.as_millis());
     // A queue with waiters is reviewed before it could count as calm.
     assert!(WAKE_INTERVAL.as_millis() < CALM_TIME.as_millis());
-    // Neither one stalled sender nor the pacing of long writes makes a delay high.
+    // Neither one stalled sender nor the limit on long writes makes a delay high.
     assert!(SENDER_TIME.as_millis() < SENDER_TIME_MAX.as_millis());
     assert!(SENDER_TIME_MAX.as_millis() < HIGH_DELAY.as_millis());
     assert!(LONG_WRITES_IN_FLIGHT.as_millis() < HIGH_DELAY.as_millis());

@@ -5,6 +5,7 @@
 //! there is no deadlock.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use super::limits::largest_grant;
 use super::pool::{Grant, Pool, Refused};
@@ -53,6 +54,12 @@ impl MemoryPools {
         MemoryPools {
             bytes: ClassPools::new([0, 0]),
             overdrafts: ClassPools::new([overdrafts, overdrafts]),
+        }
+    }
+
+    pub(super) fn note_stall(&self, time: Duration) {
+        for pool in self.bytes.0.iter().chain(&self.overdrafts.0) {
+            pool.note_stall(time);
         }
     }
 

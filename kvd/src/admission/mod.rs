@@ -18,6 +18,7 @@ mod ticket;
 use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 use kvd_core::command_limit::CommandLimit;
 use kvd_core::lock::Locked as _;
@@ -59,6 +60,8 @@ pub struct Admission {
     writes: Mutex<QueueStatus>,
     /// The last report on the writes that wait for those of closed connections.
     held_writes: Mutex<QueueStatus>,
+    /// How long the leader has delayed writes since that report.
+    held_writes_stall: Mutex<Duration>,
     budget_bytes: AtomicUsize,
     command_bytes_max: AtomicUsize,
 }
@@ -84,6 +87,7 @@ impl Admission {
             pushes: Arc::default(),
             writes: Mutex::default(),
             held_writes: Mutex::default(),
+            held_writes_stall: Mutex::default(),
             budget_bytes: AtomicUsize::default(),
             command_bytes_max: AtomicUsize::default(),
         };
@@ -144,6 +148,20 @@ impl Admission {
 
     pub(crate) fn report_writes(&self, status: QueueStatus) {
         *self.writes.locked() = status;
+    }
+
+    /// Records that the leader has delayed writes for `time`. That holds up every queue on their way.
+    pub(crate) fn note_write_delay(&self, time: Duration) {
+        if !time.is_zero() {
+            self.requests.note_stall(time);
+            self.forwards.note_stall(time);
+            *self.held_writes_stall.locked() += time;
+        }
+    }
+
+    /// How long the leader has delayed writes since the last call.
+    pub(crate) fn take_held_writes_stall(&self) -> Duration {
+        std::mem::take(&mut self.held_writes_stall.locked())
     }
 
     pub(crate) fn report_held_writes(&self, status: QueueStatus) {

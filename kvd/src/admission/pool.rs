@@ -3,6 +3,7 @@
 use std::sync::atomic::Ordering::SeqCst;
 use std::sync::atomic::{AtomicBool, AtomicUsize};
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 use kvd_core::lock::Locked as _;
 use tokio::sync::oneshot;
@@ -122,6 +123,10 @@ impl Pool {
     /// Whether a client has just given up on a high delay.
     pub(crate) fn has_impatient_clients(&self) -> bool {
         self.waiting.locked().queue.has_impatient_clients()
+    }
+
+    pub(super) fn note_stall(&self, time: Duration) {
+        self.waiting.locked().queue.note_stall(time);
     }
 
     pub(super) fn status(&self) -> QueueStatus {

@@ -45,6 +45,8 @@ struct Congestion {
     last_turn_at: Instant,
     /// The time that its turns have taken, without stalls.
     work_time: Duration,
+    /// How long the leader has delayed writes meanwhile.
+    stall_time: Duration,
     /// The queue's turns before it began.
     earlier_turns: u64,
     is_overload: bool,
@@ -262,6 +264,13 @@ impl<T: AsRef<Ticket>> WaitQueue<T> {
         }
     }
 
+    /// Records that the leader has delayed writes for `time`, which is no reason for an overload.
+    pub(crate) fn note_stall(&mut self, time: Duration) {
+        if let Some(congestion) = &mut self.congestion {
+            congestion.stall_time += time;
+        }
+    }
+
     pub(crate) fn status(&self) -> QueueStatus {
         let has_lasted = |congestion: &Congestion| {
             congestion.last_seen >= congestion.began + REPORT_AFTER && !congestion.has_ended()
@@ -311,6 +320,7 @@ impl<T: AsRef<Ticket>> WaitQueue<T> {
             ends_at: now,
             last_turn_at: now,
             work_time: Duration::ZERO,
+            stall_time: Duration::ZERO,
             earlier_turns: self.turns,
             is_overload: false,
             patience: None,
@@ -321,10 +331,9 @@ impl<T: AsRef<Ticket>> WaitQueue<T> {
         congestion.last_seen = now;
         congestion.ends_at = now + self.calm_time;
         let turns = self.turns.saturating_sub(congestion.earlier_turns).max(1);
-        let queued_work = congestion
-            .work_time
-            .mul_f64(self.waiters.len() as f64 / turns as f64);
-        congestion.is_overload |= congestion.work_time >= overload_after
+        let work_time = congestion.work_time.saturating_sub(congestion.stall_time);
+        let queued_work = work_time.mul_f64(self.waiters.len() as f64 / turns as f64);
+        congestion.is_overload |= work_time >= overload_after
             && queued_work >= OVERLOAD_AFTER
             && self.waiters.len() >= OVERLOAD_WAITERS_MIN;
     }

@@ -144,9 +144,10 @@ settings! {
         /// Longest time from a start after a crash to the first reply. A longer one makes
         /// checkpoints rarer
         recovery_target: Duration = Duration::from_secs(10), Time(SECOND, 1..=86_400), Live;
-        /// Raft log size that triggers a checkpoint and a purge
+        /// Raft log size that triggers a checkpoint and a purge. As much again is kept for a member
+        /// that lags
         max_log_bytes: u64 = LOG_BYTES, Size(64 << 10..=U64_MAX),
-            Defaults("64MiB, but the purge waits for the next checkpoint");
+            Defaults("64MiB with an in-memory engine; otherwise it follows the load");
         /// Fixed size of the read cache in front of the engine; 0 disables it
         read_cache_bytes: usize = 160 << 20, Size(0..=U64_MAX),
             Defaults("the rest of --maxmemory, or 48MiB if only the engine's cache is sized");

@@ -74,6 +74,11 @@ pub(crate) fn note_engine_backlog(backlog: f64) {
     }
 }
 
+/// Whether writes wait for the engine or for disk space now.
+pub(crate) fn is_stalled() -> bool {
+    ENGINE_BACKLOG.locked().stalls > 0
+}
+
 /// Writes wait for the engine until this is dropped. Its pauses would only delay them more.
 pub(crate) struct EngineStall {
     began: Duration,

@@ -1,6 +1,6 @@
 //! The memory that the process may use.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 /// Limits in bytes; `None` where there is none, or it cannot be read.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -16,32 +16,83 @@ impl MemoryLimits {
     }
 
     fn read(root: &Path) -> Self {
-        let text = |path: &Path| std::fs::read_to_string(path).unwrap_or_default();
         let machine = meminfo_bytes(&text(&root.join("proc/meminfo")), "MemTotal:");
-        let mut limits = Vec::new();
-        for line in text(&root.join("proc/self/cgroup")).lines() {
-            let (mount, files, group): (_, &[_], _) =
-                match line.splitn(3, ':').collect::<Vec<_>>()[..] {
-                    [_, "", group] => ("sys/fs/cgroup", &["memory.max", "memory.high"], group),
-                    [_, names, group] if names.split(',').any(|name| name == "memory") => {
-                        ("sys/fs/cgroup/memory", &["memory.limit_in_bytes"], group)
-                    }
-                    _ => continue,
-                };
-            // A container may mount its own group as the root, under whatever name.
-            for group in Path::new(group.trim_start_matches('/')).ancestors() {
-                let folder = root.join(mount).join(group);
-                let limit = |file: &&str| text(&folder.join(file)).trim().parse::<u64>().ok();
-                limits.extend(files.iter().filter_map(limit));
-            }
-        }
-        let cgroup = limits.into_iter().min();
+        let cgroup = limited_groups(root)
+            .into_iter()
+            .map(|(_, limit)| limit)
+            .min();
         MemoryLimits {
             machine,
             // Version 1 writes a huge number for no limit.
             cgroup: cgroup.filter(|limit| machine.is_none_or(|machine| *limit < machine)),
         }
     }
+}
+
+fn text(path: &Path) -> String {
+    std::fs::read_to_string(path).unwrap_or_default()
+}
+
+/// The folders of the process's cgroup and its ancestors that have a limit, with that limit.
+fn limited_groups(root: &Path) -> Vec<(PathBuf, u64)> {
+    let mut groups = Vec::new();
+    for line in text(&root.join("proc/self/cgroup")).lines() {
+        let (mount, files, group): (_, &[_], _) = match line.splitn(3, ':').collect::<Vec<_>>()[..]
+        {
+            [_, "", group] => ("sys/fs/cgroup", &["memory.max", "memory.high"], group),
+            [_, names, group] if names.split(',').any(|name| name == "memory") => {
+                ("sys/fs/cgroup/memory", &["memory.limit_in_bytes"], group)
+            }
+            _ => continue,
+        };
+        // A container may mount its own group as the root, under whatever name.
+        for group in Path::new(group.trim_start_matches('/')).ancestors() {
+            let folder = root.join(mount).join(group);
+            let limit = |file: &&str| text(&folder.join(file)).trim().parse::<u64>().ok();
+            groups.extend(
+                files
+                    .iter()
+                    .filter_map(limit)
+                    .min()
+                    .map(|limit| (folder.clone(), limit)),
+            );
+        }
+    }
+    groups
+}
+
+/// The bytes that the process can still take, in memory or in files on a tmpfs. `own_file_bytes` is
+/// asked only if a cgroup does not report its use. `None` if nothing is known.
+pub(super) fn free_memory(own_file_bytes: impl Fn() -> u64) -> Option<u64> {
+    free_under(Path::new("/"), own_file_bytes)
+}
+
+fn free_under(root: &Path, own_file_bytes: impl Fn() -> u64) -> Option<u64> {
+    let available = meminfo_bytes(&text(&root.join("proc/meminfo")), "MemAvailable:");
+    let own_bytes = || {
+        let resident = meminfo_bytes(&text(&root.join("proc/self/status")), "RssAnon:");
+        resident.unwrap_or(0) + own_file_bytes()
+    };
+    let in_groups = limited_groups(root).into_iter().map(|(folder, limit)| {
+        let used = unreclaimable_bytes(&text(&folder.join("memory.stat")));
+        limit.saturating_sub(used.unwrap_or_else(own_bytes))
+    });
+    in_groups.chain(available).min()
+}
+
+/// What a cgroup uses beside the page cache, by its `memory.stat` of either version.
+fn unreclaimable_bytes(stat: &str) -> Option<u64> {
+    let field = |name: &str| {
+        let mut lines = stat.lines().filter_map(|line| line.split_once(' '));
+        lines
+            .find(|(label, _)| *label == name)?
+            .1
+            .parse::<u64>()
+            .ok()
+    };
+    let anonymous = field("anon").or_else(|| field("total_rss"))?;
+    let in_files = field("total_shmem").or_else(|| field("shmem"))?;
+    Some(anonymous + in_files)
 }
 
 /// The bytes that the machine can give without swapping, but at most the cgroup's limit. `None` if
@@ -105,6 +156,28 @@ mod tests {
             cgroup_limit("0::/\n", &[("memory.max", "500\n")]),
             Some(500)
         );
+    }
+
+    #[test]
+    fn files_in_memory_count_towards_a_cgroups_limit() {
+        let root = tempfile::tempdir().unwrap();
+        let write = |path: &str, text: &str| {
+            let path = root.path().join(path);
+            std::fs::create_dir_all(path.parent().unwrap()).unwrap();
+            std::fs::write(path, text).unwrap();
+        };
+        let free = || free_under(root.path(), || 1000);
+        write("proc/meminfo", "MemAvailable: 100 kB\n");
+        assert_eq!(free(), Some(102_400));
+        write("proc/self/cgroup", "0::/\n");
+        write("proc/self/status", "RssAnon: 2 kB\n");
+        write("sys/fs/cgroup/memory.max", "10000\n");
+        assert_eq!(free(), Some(6952));
+        write(
+            "sys/fs/cgroup/memory.stat",
+            "anon 3000\nfile 6000\nshmem 2000\n",
+        );
+        assert_eq!(free(), Some(5000));
     }
 
     #[test]

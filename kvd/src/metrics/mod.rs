@@ -206,7 +206,7 @@ impl Metrics {
     /// Keeps the rates current. Otherwise they would be averages since the previous INFO.
     pub(crate) async fn sample_rates(metrics: Weak<Self>) {
         while metrics.upgrade().map(|metrics| metrics.rates()).is_some() {
-            tokio::time::sleep(SAMPLE_INTERVAL).await;
+            crate::env::next_poll(SAMPLE_INTERVAL).await;
         }
     }
 

@@ -1,6 +1,7 @@
 //! The types that the node and the server exchange.
 
 use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 
 use kvd_core::command_limit::CommandLimit;
 use kvd_core::keyspace::{self, Databases, Db, Ownership, State, View};
@@ -80,6 +81,18 @@ pub struct Status {
     pub disk_full: bool,
     /// How many keys it has removed since it started because they had expired.
     pub expired: u64,
+}
+
+impl Status {
+    /// How often to look for a change of leadership, if it is `usual` among several members. A sole
+    /// member keeps its leadership until another has joined.
+    pub(crate) fn poll_interval(&self, usual: Duration) -> Duration {
+        if self.members.len() == 1 && self.leader.is_some() {
+            10 * usual
+        } else {
+            usual
+        }
+    }
 }
 
 /// A consistent read: contents and times. The readers of one barrier round share it.

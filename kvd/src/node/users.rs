@@ -20,6 +20,7 @@ use super::core::{Core, Leadership};
 use super::messages::{Request, Response};
 use super::read::Barrier;
 use crate::access::{Access, Freshness};
+use crate::env::next_poll;
 use crate::outcome;
 use crate::raft::{Member, NodeId};
 
@@ -87,7 +88,7 @@ impl Users {
             if self.access.directory().freshness != Freshness::Current {
                 self.confirm().await;
             }
-            sleep(CHECK_INTERVAL).await;
+            next_poll(CHECK_INTERVAL).await;
         }
     }
 

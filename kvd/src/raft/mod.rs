@@ -10,7 +10,7 @@ pub mod log;
 pub mod phases;
 pub(crate) mod promises;
 pub mod reply_codec;
-mod slow_delete;
+pub(crate) mod slow_delete;
 pub mod snapshot;
 pub(crate) mod steps;
 pub mod transport;

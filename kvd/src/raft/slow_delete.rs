@@ -6,6 +6,7 @@
 use std::fs::{self, File};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 use std::{io, thread};
 
@@ -17,6 +18,29 @@ const LONG: u64 = 8 << 20;
 
 /// The pause after each truncation step, which leaves the disk to other I/O.
 const PAUSE: Duration = Duration::from_millis(5);
+
+static DELETED_BYTES: AtomicU64 = AtomicU64::new(0);
+
+/// The size of the process's deleted files whose space has not come back yet.
+pub(crate) fn deleted_bytes() -> u64 {
+    DELETED_BYTES.load(Ordering::SeqCst)
+}
+
+/// Counts towards [`deleted_bytes`] until it is dropped.
+pub(super) struct DeletedSpace(u64);
+
+impl DeletedSpace {
+    pub(super) fn new(bytes: u64) -> Self {
+        DELETED_BYTES.fetch_add(bytes, Ordering::SeqCst);
+        DeletedSpace(bytes)
+    }
+}
+
+impl Drop for DeletedSpace {
+    fn drop(&mut self) {
+        DELETED_BYTES.fetch_sub(self.0, Ordering::SeqCst);
+    }
+}
 
 /// Truncates a file in steps, and calls `pause` after each.
 pub(super) fn shrink(file: &File, mut pause: impl FnMut()) -> io::Result<()> {
@@ -33,6 +57,7 @@ pub(super) fn shrink(file: &File, mut pause: impl FnMut()) -> io::Result<()> {
 /// one soon after.
 pub(super) fn remove(path: &Path) -> io::Result<()> {
     let file = File::options().write(true).open(path);
+    let space = DeletedSpace::new(fs::metadata(path)?.len());
     fs::remove_file(path)?;
     // If truncation fails, closing the file frees the rest.
     if let Ok(file) = file
@@ -46,7 +71,10 @@ pub(super) fn remove(path: &Path) -> io::Result<()> {
         )]
         let thread = thread::Builder::new()
             .name("kvd-remove".to_owned())
-            .spawn(move || shrink(&file, || thread::sleep(PAUSE)));
+            .spawn(move || {
+                let _space = space;
+                shrink(&file, || thread::sleep(PAUSE))
+            });
         drop(thread);
     }
     Ok(())

@@ -17,6 +17,7 @@ use tokio::time::{Instant, sleep, timeout};
 use super::clients::Clients;
 use super::host::{Condition, Host};
 use super::settings::LiveSettings;
+use crate::env::next_poll;
 use crate::node::Role;
 use crate::routing::Routing;
 
@@ -95,14 +96,15 @@ impl CutOff {
         let mut last_early_id = 0;
         while !self.clients.is_stopping() {
             let last_id = self.clients.last_id();
-            match self.host.status().leader {
+            let status = self.host.status();
+            match status.leader {
                 Some(_) => last_early_id = last_id,
                 None => self.ride_out_quorum_loss(last_early_id).await,
             }
             self.ride_out_hang().await;
             self.ride_out_failing_links().await;
             self.close_forsaken_subscribers();
-            sleep(POLL).await;
+            next_poll(status.poll_interval(POLL)).await;
         }
     }
 

@@ -1,9 +1,9 @@
 //! The memory budget, and the checkpoints that it and the log's size cause.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use kvd::resp::Reply;
-use kvd_tests::{Node, request, shared, until};
+use kvd_tests::{Node, pause, request, shared, until};
 
 /// Sends the commands in pipelines of 500, and expects no error.
 pub(super) fn pipeline(node: &Node, commands: impl Iterator<Item = Vec<String>>) {
@@ -100,17 +100,16 @@ fn counters_are_exact_after_crashes_between_checkpoints() {
 }
 
 #[test]
-fn a_log_of_the_default_size_waits_for_a_checkpoint_and_is_then_purged() {
+fn a_log_of_new_data_waits_for_a_checkpoint_and_is_then_purged() {
     let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
-    let mut node = Node::new(temp.path(), "node0", "redb").with(&["--recovery-target", "600"]);
+    let flags = ["--maxmemory", "2gb", "--recovery-target", "600"];
+    let mut node = Node::new(temp.path(), "node0", "redb").with(&flags);
     node.start();
-    until("the log is twice the size that starts a purge", || {
-        // With this many changes, a short pause causes no checkpoint.
-        if node.info_number("backend_waiting_changes") < 20_000 {
-            fill(&node, 20_000, 1);
-        }
-        fill(&node, 5, 1 << 20);
+    let mut keys = 0..;
+    until("the log is twice the default of --max-log-bytes", || {
+        let set = |n| vec!["SET".into(), format!("key:{n}"), "x".repeat(1 << 20)];
+        pipeline(&node, keys.by_ref().take(5).map(set));
         node.info_number("raft_log_bytes") > 128 << 20
     });
     until("the log is purged", || {
@@ -121,42 +120,44 @@ fn a_log_of_the_default_size_waits_for_a_checkpoint_and_is_then_purged() {
     });
 }
 
-/// A node also flushes at intervals, but never this soon after its start.
-const FIRST_PERIODIC_FLUSH: Duration = Duration::from_secs(15);
-
-/// Whether a new node is seen to flush a large backlog while only a pause can be the cause.
-fn flushes_in_a_pause(engine: &str) -> bool {
-    let temp = tempfile::tempdir().unwrap();
-    // The writes come near neither of these limits.
-    let flags = ["--maxmemory", "1gb", "--recovery-target", "600"];
-    let mut node = Node::new(temp.path(), engine, engine).with(&flags);
-    let before_start = Instant::now();
-    node.start();
-    // A flush that the idle node has just begun may still take the first write.
-    for round in 0..3 {
-        let mut mset = vec!["MSET".to_owned()];
-        mset.extend((0..20_000).flat_map(|n| [format!("key:{round}:{n}"), "x".to_owned()]));
-        assert_eq!(node.client().call(&mset), Reply::Ok);
-    }
-    let waiting_changes = || node.info_number("backend_waiting_changes");
-    if waiting_changes() < 20_000 {
-        return false;
-    }
-    let is_early = || before_start.elapsed() < FIRST_PERIODIC_FLUSH;
-    until(
-        "the changes are flushed, or a periodic flush is due",
-        || waiting_changes() == 0 || !is_early(),
-    );
-    is_early()
-}
-
 #[test]
 fn a_large_backlog_is_flushed_when_writes_pause() {
     let _shared = shared();
     for engine in ["redb", "memory"] {
-        // A late flush shows nothing, so a busy machine gets another node.
+        let temp = tempfile::tempdir().unwrap();
+        // The writes come near neither of these limits.
+        let flags = ["--maxmemory", "1gb", "--recovery-target", "600"];
+        let mut node = Node::new(temp.path(), engine, engine).with(&flags);
+        node.start();
+        fill(&node, 60_000, 1);
         until(&format!("a pause causes a flush to {engine}"), || {
-            flushes_in_a_pause(engine)
+            node.info_number("backend_waiting_changes") == 0
         });
     }
+}
+
+/// A wake-up is a voluntary context switch of any thread. The bound leaves room for a busy machine.
+#[test]
+fn a_sole_member_without_clients_rarely_wakes_up() {
+    let _shared = shared();
+    let temp = tempfile::tempdir().unwrap();
+    let mut node = Node::new(temp.path(), "node0", "redb");
+    node.start();
+    let threads = format!("/proc/{}/task", node.pid().unwrap());
+    let wake_ups = || -> u64 {
+        let threads = std::fs::read_dir(&threads).unwrap().flatten();
+        let counts = threads.filter_map(|thread| {
+            let status = std::fs::read_to_string(thread.path().join("status")).ok()?;
+            let (_, rest) = status.split_once("\nvoluntary_ctxt_switches:")?;
+            rest.split_whitespace().next()?.parse::<u64>().ok()
+        });
+        counts.sum()
+    };
+    until("it wakes up fewer than 100 times a second", || {
+        let before = wake_ups();
+        pause("counting", Duration::from_secs(2));
+        wake_ups()
+            .checked_sub(before)
+            .is_some_and(|count| count < 200)
+    });
 }

@@ -13,18 +13,10 @@ use crate::storage::{Flow, Result};
 const STEP_BYTES_MAX: usize = 4 << 20;
 
 impl DeltaEngine {
-    /// Runs a step if the deltas have outgrown their limits or their use, or with `all` if there is
-    /// any. Returns whether it did; it does not on a disk without room.
-    pub(in crate::storage) fn merge(&self, all: bool) -> Result<bool> {
-        let Some(view) = self.delta_view()? else {
-            return Ok(false);
-        };
-        let keys = self.engine.property("kvd.keys");
-        let keys = keys.and_then(|keys| keys.parse().ok()).unwrap_or(0);
-        let limits = self.limits_in_force()?;
-        let is_wanted = all || self.is_behind_pace() || limits.is_merge_due(&view, keys);
-        let runs = is_wanted && limits.can_merge(&view.counts());
-        drop(view);
+    /// Runs a step, and returns whether it did. It does not without a delta, or on a disk without room.
+    pub(in crate::storage) fn merge(&self) -> Result<bool> {
+        let runs =
+            self.delta_view()?.is_some() && self.limits_in_force()?.can_merge(&self.counts());
         if runs {
             self.merge_step()?;
         }
@@ -33,21 +25,10 @@ impl DeltaEngine {
 
     /// Merges until another delta may be added.
     pub(super) fn make_room(&self) -> Result<()> {
-        loop {
-            let limits = self.limits_in_force()?;
-            let counts = self.counts();
-            let must_merge =
-                limits.is_exceeded(&counts) || self.is_behind_pace() && limits.can_merge(&counts);
-            if !must_merge {
-                return Ok(());
-            }
+        while self.limits_in_force()?.is_exceeded(&self.counts()) {
             self.merge_step()?;
         }
-    }
-
-    fn is_behind_pace(&self) -> bool {
-        let changes_max = *self.paced_changes_max.locked();
-        changes_max.is_some_and(|max| self.counts().changes > max)
+        Ok(())
     }
 
     /// Also syncs the engine, so that it can reuse the freed pages.

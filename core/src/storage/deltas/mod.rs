@@ -23,7 +23,7 @@ use kvd_plugin_api::space::DELTA_CHANGES_MIN;
 
 use self::delta::Delta;
 use self::format::{END, ENGINE_VALUE_BYTES, PREFIX};
-pub use self::policy::{DELETIONS_MAX, DeltaCounts, DeltaLimits};
+pub use self::policy::{DELETIONS_MAX, DELTAS_DUE, DELTAS_MAX, DeltaCounts, DeltaLimits};
 use self::view::DeltaView;
 use super::{
     Caps, Costs, Engine, EngineView, Feed, Flow, Limits, Mark, Op, Origin, Range, Read, Result,
@@ -40,8 +40,6 @@ pub(super) struct DeltaEngine {
     limits: Mutex<Option<DeltaLimits>>,
     /// The key at which the next merge step begins.
     hand: Mutex<Vec<u8>>,
-    /// The result of [`policy::paced_changes_max`] after the last delta was added.
-    paced_changes_max: Mutex<Option<usize>>,
 }
 
 enum Contents {
@@ -71,7 +69,6 @@ impl DeltaEngine {
             contents: RwLock::new(contents),
             limits: Mutex::default(),
             hand: Mutex::default(),
-            paced_changes_max: Mutex::default(),
         }
     }
 

@@ -1,7 +1,5 @@
 //! Decides how large the deltas may grow before they are merged.
 
-use super::view::DeltaView;
-
 /// The deltas hold at most this many flushes' worth of changes. A delta is half merged on average, so
 /// a page of the tree takes the changes of twice as many flushes at once.
 const FLUSHES_HELD: usize = 16;
@@ -10,12 +8,12 @@ const FLUSHES_HELD: usize = 16;
 const FLUSHES_HELD_MIN: usize = 2;
 
 /// A scan reads a chunk of each delta. A merge is due at the first number, and a flush waits for it at
-/// the second.
-const DELTAS_DUE: usize = 36;
-const DELTAS_MAX: usize = 48;
+/// the second. A delta disappears only after a whole round of merges, so they are far apart.
+pub const DELTAS_DUE: usize = 24;
+pub const DELTAS_MAX: usize = 48;
 
-/// From this many deltas on, merges must keep pace with the flushes; see [`paced_changes_max`].
-const DELTAS_PACED: usize = 24;
+/// From this many deltas on, another one is unwelcome.
+const DELTAS_CROWDED: usize = 36;
 
 /// Scans must skip the deletions in the table and in deltas. This many are flushed or merged, if they
 /// are most of the changes.
@@ -54,30 +52,8 @@ pub struct DeltaCounts {
     pub bytes: u64,
     /// The memory of the indexes and filters.
     pub memory: usize,
-}
-
-/// The changes that the deltas may still hold when the next flush adds one; `None` for any number.
-///
-/// A delta disappears only after a whole round of merges. If the flush that meets the limit on deltas
-/// had to run that round, writes would stop meanwhile. So the work that makes each delta disappear in
-/// time is spread over the flushes that are left.
-pub(super) fn paced_changes_max(view: &DeltaView) -> Option<usize> {
-    let counts = view.counts();
-    if counts.deltas < DELTAS_PACED {
-        return None;
-    }
-    let flushes_left = DELTAS_MAX.saturating_sub(counts.deltas) + 1..;
-    let shares = view
-        .deltas
-        .iter()
-        .zip(flushes_left)
-        .map(|(delta, flushes)| {
-            // The ranges that are next have the changes of a whole round, twice as many as the average.
-            let left = delta.counts.changes as f64 / delta.original_changes() as f64;
-            (2.0 * left).min(1.0) / flushes as f64
-        });
-    let share = shares.fold(0.0, f64::max);
-    Some((counts.changes as f64 * (1.0 - share)) as usize)
+    /// The changes of the largest flush that has become one of them.
+    pub largest_flush: usize,
 }
 
 impl DeltaLimits {
@@ -90,13 +66,8 @@ impl DeltaLimits {
     };
 
     /// Whether a merge should run, given the number of the engine's own keys.
-    pub(super) fn is_merge_due(&self, view: &DeltaView, engine_keys: usize) -> bool {
-        let counts = view.counts();
-        let flushes = view.deltas.iter().map(|delta| delta.original_changes());
-        // Without a delta, only the chunks of an interrupted flush are left.
-        let Some(flush) = flushes.max() else {
-            return true;
-        };
+    pub fn is_merge_due(&self, counts: &DeltaCounts, engine_keys: usize) -> bool {
+        let flush = counts.largest_flush;
         counts.changes > engine_keys.clamp(FLUSHES_HELD_MIN * flush, FLUSHES_HELD * flush)
             || counts.deltas >= DELTAS_DUE
             || counts.bytes > self.bytes
@@ -106,7 +77,7 @@ impl DeltaLimits {
 
     /// Whether the disk has room for a merge. A B-tree's pages are a third empty, so new keys take
     /// half as much space again as in a delta.
-    pub(super) fn can_merge(&self, counts: &DeltaCounts) -> bool {
+    pub fn can_merge(&self, counts: &DeltaCounts) -> bool {
         counts.bytes / 2 <= self.free_bytes
     }
 
@@ -117,7 +88,7 @@ impl DeltaLimits {
 
     /// The most cuts that a flush makes rather than add a delta.
     pub(super) fn cuts_max(&self, counts: &DeltaCounts) -> usize {
-        if counts.bytes < self.bytes && counts.deltas < DELTAS_DUE {
+        if counts.bytes < self.bytes && counts.deltas < DELTAS_CROWDED {
             CUTS_FEW
         } else {
             CUTS_MAX

@@ -86,7 +86,7 @@ fn fill(deltas: &DeltaEngine, keys: std::ops::Range<usize>, index: u64) {
 }
 
 fn merge_all(deltas: &DeltaEngine) {
-    while deltas.merge(true).unwrap() {}
+    while deltas.merge().unwrap() {}
 }
 
 const KEYS: usize = 600;
@@ -237,7 +237,7 @@ fn a_key_that_changes_in_every_flush_is_rarely_written_to_its_page() {
     let deltas = bench.open();
     for index in 1..=60 {
         fill(&deltas, 0..KEYS, index);
-        while deltas.merge(false).unwrap() {}
+        while ROOMY.is_merge_due(&deltas.counts(), KEYS) && deltas.merge().unwrap() {}
         assert!(deltas.counts().changes <= 2 * (KEYS + 4));
     }
     assert!(bench.own_writes.load(SeqCst) < 60 * KEYS / 3);
@@ -260,23 +260,6 @@ fn a_flush_merges_when_the_deltas_have_reached_a_limit() {
             assert!(counts.memory / 3 <= limits.memory);
         }
     }
-}
-
-#[test]
-fn no_flush_runs_a_whole_round_of_merges() {
-    const FLUSH_KEYS: usize = 300;
-    const FLUSHES: usize = 100;
-    let bench = Bench::new();
-    let deltas = bench.open();
-    for flush in 0..FLUSHES {
-        // Each flush has new keys all over the key space.
-        let keys = (0..FLUSH_KEYS).map(|n| key(n * FLUSHES + flush));
-        let changes: Changes = keys.map(|key| (key, Some(vec![1; 100]))).collect();
-        deltas.write(&ops(&changes), &mark(flush as u64)).unwrap();
-        let merged = bench.own_writes.swap(0, SeqCst);
-        assert!(merged <= 5 * FLUSH_KEYS, "flush {flush} merged {merged}");
-    }
-    assert!((40..=48).contains(&deltas.counts().deltas));
 }
 
 #[test]
@@ -310,7 +293,7 @@ fn a_disk_without_room_for_a_merge_gets_only_the_keys_that_change() {
         free_bytes: 1000,
         ..ROOMY
     });
-    assert!(!deltas.merge(true).unwrap());
+    assert!(!deltas.merge().unwrap());
     let writes_left = bench.writes_left.load(SeqCst);
     let changes: Changes = (0..KEYS / 2).map(|n| (key(2 * n), None)).collect();
     deltas.write(&ops(&changes), &mark(2)).unwrap();

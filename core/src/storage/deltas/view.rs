@@ -18,7 +18,9 @@ pub(super) struct DeltaView {
 impl DeltaView {
     pub(super) fn counts(&self) -> DeltaCounts {
         let mut sum = DeltaCounts::default();
-        for Delta { counts, .. } in self.deltas.iter().map(Arc::as_ref) {
+        for delta in &self.deltas {
+            let counts = &delta.counts;
+            sum.largest_flush = sum.largest_flush.max(delta.original_changes());
             sum.deltas += counts.deltas;
             sum.changes += counts.changes;
             sum.deletions += counts.deletions;

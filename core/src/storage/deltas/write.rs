@@ -7,10 +7,9 @@ use std::sync::Arc;
 
 use super::delta::{Cut, Delta, DeltaBuilder, DeltaRows, KeyRange};
 use super::format::{END, KeyChange, Kind, PREFIX};
-use super::policy::{is_mostly_deletions, paced_changes_max};
+use super::policy::is_mostly_deletions;
 use super::view::DeltaView;
 use super::{Contents, DeltaEngine};
-use crate::lock::Locked as _;
 use crate::storage::{Mark, Op, Read as _, Result, between, continue_if};
 
 /// A larger change fills half a page by itself, so a delta would only copy it twice.
@@ -27,10 +26,7 @@ impl DeltaEngine {
     pub(super) fn write_batch(&self, batch: &[Op<'_>], mark: &Mark) -> Result<()> {
         if self.wants_delta(batch)? {
             self.make_room()?;
-            self.write_delta(batch, mark)?;
-            let view = self.delta_view()?;
-            *self.paced_changes_max.locked() = view.and_then(|view| paced_changes_max(&view));
-            return Ok(());
+            return self.write_delta(batch, mark);
         }
         let Some(view) = self.delta_view()? else {
             return self.engine.write(batch, mark);

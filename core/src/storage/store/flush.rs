@@ -72,20 +72,6 @@ impl Store {
         Ok(flushed.generation.bytes)
     }
 
-    /// Ends the open generation, unless more than `keys_max` keys are unflushed. Returns the last
-    /// sealed memtable and the number of keys. Later batches begin a new generation.
-    #[doc(hidden)]
-    pub fn seal_at_most(&self, keys_max: usize) -> Option<(u64, usize)> {
-        let mut writer = self.shared.writer();
-        let keys = writer.counters().unflushed.changes;
-        if keys > keys_max {
-            return None;
-        }
-        writer.seal();
-        self.shared.publish(&writer);
-        Some((writer.current.sequence(), keys))
-    }
-
     fn after_write(&self) {
         if let Some(short_writes) = &self.short_writes {
             short_writes.give_readers_a_turn(|| self.shared.engine_gets.load(Ordering::Relaxed));
@@ -159,17 +145,16 @@ impl Store {
         }
     }
 
-    /// Merges one key range of the deltas if that is due, or with `all` if there is any. Returns
-    /// whether it did.
+    /// Merges one key range of the deltas, and returns whether it did.
     #[doc(hidden)]
-    pub fn merge_deltas(&self, all: bool) -> Result<bool> {
-        self.deltas.merge(all)
+    pub fn merge_deltas(&self) -> Result<bool> {
+        self.deltas.merge()
     }
 
     /// Merges all deltas, unless the disk has no room for that.
     #[doc(hidden)]
     pub fn merge_all_deltas(&self) -> Result<()> {
-        while self.deltas.merge(true)? {}
+        while self.deltas.merge()? {}
         Ok(())
     }
 

@@ -29,7 +29,7 @@ pub use self::writer::{Amount, Budget};
 use super::before_images::KEPT_BYTES_MAX;
 use super::deltas::DeltaEngine;
 use super::key_filter::Filters;
-use super::short_writes::{FIRST_WEIGHT, ShortWrites};
+use super::short_writes::{FIRST_WEIGHT, ShortWrites, weight_of};
 use super::snapshot::Snapshot;
 use super::table::CacheCounts;
 use super::{Caps, DeltaCounts, DeltaLimits, Engine, Mark, Result, threads};
@@ -95,9 +95,8 @@ pub struct Counters {
     pub unflushed_bytes_max: usize,
     /// The size of a short write, in which each change counts as a small page; `None` without a limit.
     pub write_weight_max: Option<usize>,
-    /// The generations that wait for a short write or are in one, and how many were ever sealed.
+    /// The generations that wait for a short write or are in one.
     pub queued_writes: usize,
-    pub sealed_total: u64,
     /// How many changes were ever applied, and how many of them have been flushed.
     pub changes: u64,
     pub flushed_changes: u64,
@@ -105,6 +104,15 @@ pub struct Counters {
     pub flushed_keys: u64,
     /// The memory of the table, the key filter and the deltas' indexes.
     pub memory: usize,
+}
+
+impl Counters {
+    /// The unflushed changes in units of a short write; 0 without short writes.
+    pub fn short_writes(&self) -> f64 {
+        let weight = weight_of(self.unflushed.bytes, self.unflushed.changes);
+        self.write_weight_max
+            .map_or(0.0, |weight_max| weight as f64 / weight_max as f64)
+    }
 }
 
 impl Shared {

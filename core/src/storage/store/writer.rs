@@ -127,7 +127,6 @@ pub(super) struct Writer {
     pub(super) filter_bytes: usize,
     /// The limit of a short write.
     pub(super) write_weight_max: Option<usize>,
-    sealed_total: u64,
 }
 
 impl Writer {
@@ -146,7 +145,6 @@ impl Writer {
             caps,
             filter_bytes: 0,
             write_weight_max: None,
-            sealed_total: 0,
         }
     }
 
@@ -208,7 +206,6 @@ impl Writer {
             unflushed_bytes_max: self.budget.unflushed,
             write_weight_max: self.write_weight_max,
             queued_writes: self.write_weight_max.map_or(0, |_| self.sealed.len()),
-            sealed_total: self.sealed_total,
             ..Counters::default()
         };
         if self.is_small() {
@@ -290,7 +287,6 @@ impl Writer {
     /// Ends the open generation, unless it is empty.
     pub(super) fn seal(&mut self) {
         if self.open.first.is_some() {
-            self.sealed_total += 1;
             self.sealed_sequence = self.current.sequence();
             self.sealed.push_back(Sealed {
                 generation: std::mem::take(&mut self.open),

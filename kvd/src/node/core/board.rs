@@ -1,7 +1,6 @@
 //! This member's measured progress, the reports of the others, and the last verdict on them.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -9,8 +8,8 @@ use kvd_core::lock::Locked as _;
 use tokio::time::Instant;
 
 use super::timeline::Timeline;
+use crate::node::judge::Verdict;
 use crate::node::judge::report::{Fitness, MemberProgress};
-use crate::node::judge::{SpacingFloor, Verdict};
 use crate::raft::NodeId;
 
 /// The ages of the milestones that a member reports, in seconds.
@@ -22,8 +21,6 @@ const SPEED_TIME: Duration = Duration::from_millis(400);
 #[derive(Default)]
 pub(in crate::node) struct ProgressBoard {
     state: Mutex<BoardState>,
-    /// The verdict's spacing, raised to its floor. The proposer reads it for each entry.
-    spacing_us: AtomicU64,
     uncommitted: Arc<UncommittedEntries>,
 }
 
@@ -38,7 +35,6 @@ struct BoardState {
     applied_anywhere: Timeline,
     stop_claim_end: Option<Instant>,
     verdict: Arc<Verdict>,
-    floor: SpacingFloor,
 }
 
 /// Another member's last report.
@@ -158,10 +154,7 @@ impl ProgressBoard {
     }
 
     pub(in crate::node) fn publish(&self, verdict: Verdict) {
-        let mut state = self.state.locked();
-        let spacing = state.floor.spacing_after(&verdict, Instant::now());
-        self.spacing_us.store(spacing.as_micros() as u64, Relaxed);
-        state.verdict = Arc::new(verdict);
+        self.state.locked().verdict = Arc::new(verdict);
     }
 
     /// The watchdog renews it about ten times a second.
@@ -169,8 +162,16 @@ impl ProgressBoard {
         self.state.locked().verdict.clone()
     }
 
-    pub(in crate::node) fn spacing(&self) -> Duration {
-        Duration::from_micros(self.spacing_us.load(Relaxed))
+    /// The total time that this member has delayed writes, or else `leader` by its last report.
+    pub(in crate::node) fn delayed_time(&self, leader: Option<NodeId>) -> Duration {
+        let state = self.state.locked();
+        let progress = match leader {
+            Some(id) => {
+                (state.reports.get(&id)).and_then(|report| report.fitness.progress.as_ref())
+            }
+            None => Some(&state.own),
+        };
+        Duration::from_micros(progress.map_or(0, |progress| progress.delayed_us))
     }
 }
 

@@ -42,6 +42,7 @@ use crate::exit_code;
 use crate::outcome;
 use crate::raft::apply::scripts::rehearsal::batch_time;
 use crate::raft::apply::state_machine::{ApplyProgress, StateMachine};
+use crate::raft::apply::throttle::DebtSource;
 use crate::raft::log::LogStore;
 use crate::raft::transport::{CallError, RaftSlot, RequestClient};
 use crate::raft::{Member, NodeId, Raft, TypeConfig};
@@ -213,7 +214,7 @@ impl Core {
         }
     }
 
-    /// Decides what Raft's thread syncs and applies itself.
+    /// Decides what Raft's thread syncs and applies itself, and whether it ticks.
     fn place_blocking_work(&self, leads: bool) {
         // In a single-node cluster, Raft's thread has no peers to serve, so it may block.
         let alone = self.alone().is_some() && !self.has_peers();
@@ -224,6 +225,8 @@ impl Core {
             (false, true) => 0,
         });
         self.machine.apply_in_place(alone);
+        // Raft's ticks serve only heartbeats and elections.
+        self.raft.runtime_config().tick(!alone);
     }
 
     fn publish_leadership(&self) {
@@ -373,9 +376,28 @@ impl Core {
         }
     }
 
+    /// Lets a loop sleep while this node is a sole member without writes. It returns with the next
+    /// applied entry, and at once on any other node.
+    pub(super) async fn until_active(&self) {
+        const IDLE_AFTER: Duration = Duration::from_secs(1);
+        let mut progress = self.machine.progress();
+        if !self.has_peers() && progress.current().at.elapsed() >= IDLE_AFTER {
+            // The state machine keeps the sender alive, so this cannot fail.
+            drop(progress.changed().await);
+        }
+    }
+
+    /// The delay of writes while the majority's lag causes it; otherwise zero.
+    pub(super) fn pacing(&self) -> Duration {
+        let delay = self.machine.flusher().write_delay();
+        let pacing = delay.filter(|delay| delay.source == DebtSource::Majority);
+        pacing.map_or(Duration::ZERO, |delay| delay.time)
+    }
+
     /// Measures the engine's files, its reserve and the volume now.
     pub(super) async fn measure_disk(&self) {
-        self.disk.measure(&self.machine, &*self.env.workers).await;
+        let workers = &*self.env.workers;
+        self.disk.measure(&self.machine, &self.log, workers).await;
     }
 
     /// The longest that the scripts of one entry hold up the proposer.

@@ -1,42 +1,37 @@
 //! The disk guard: refuses growth before the log or the engine runs out of space.
 //!
 //! ```text
-//! free space < floor + reserve   a leader answers MISCONF to commands that may grow the data
+//! free space < floor + reserve   on a leader, commands that may grow the data wait or get MISCONF
 //!            < floor/2           a follower accepts no entries
 //!            < floor/4           the ballast is released, so that deletes still find room
 //! ```
 //!
 //! The reserve is the working space that the engine asks for. See docs/operate/sizing.md.
 //!
-//! Space is budgeted ahead, since an engine can fill a volume within one sync.
+//! Space is budgeted ahead, since an engine can fill a volume within one sync. What the log, a
+//! checkpoint or a compaction holds for a while makes writes wait, and refuses none (see `budget`).
 
 mod ballast;
 mod budget;
+mod meter;
 
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, Weak};
+use std::sync::{Mutex, MutexGuard, Weak};
 use std::time::Duration;
 
 use kvd_core::command::{self, Flags};
 use kvd_core::lock::Locked as _;
-use kvd_core::storage::{Call, Caps, Store};
-use kvd_plugin_api::space;
-use tokio::time::{Instant, sleep};
+use kvd_core::storage::Store;
+use tokio::sync::{Notify, watch};
 
-pub(in crate::node) use self::budget::{Budget, DiskRoom};
-use crate::env::{self, Workers};
-use crate::raft::apply::state_machine::StateMachine;
+pub(in crate::node) use self::budget::{
+    Budget, DEAD_BYTES_MIN, DiskRoom, SpaceVerdict, is_worth_compacting, space_for_copy,
+};
+use self::meter::MeterState;
+use crate::env::{self, Watched as _};
+use crate::log_throttle::Throttle;
 use crate::raft::entry::Group;
-
-const POLL_INTERVAL: Duration = Duration::from_millis(100);
-
-/// How long, and in which steps, a write waits for a sync before it is refused.
-const WAIT_MAX: Duration = Duration::from_secs(1);
-const WAIT_STEP: Duration = Duration::from_millis(10);
-
-/// A slow measurement is followed by a pause of this many times its duration.
-const REST_FACTOR: u32 = 5;
 
 /// The default floor is the volume's size divided by this, within these bounds.
 const FLOOR_DIVISOR: u64 = 20;
@@ -63,13 +58,20 @@ pub(in crate::node) struct DiskGuard {
     budget: Mutex<Budget>,
     store: Mutex<Weak<Store>>,
     below: AtomicBool,
+    /// The files take memory, so a write that does not fit may end the process instead of failing.
+    pub(in crate::node) is_in_memory: bool,
+    meter: Mutex<MeterState>,
+    /// Whether a write waits for room.
+    awaited: watch::Sender<bool>,
+    upkeep_wanted: Notify,
+    refusals: Throttle,
 }
 
 impl DiskGuard {
     /// Measures the volume of `dir`. On a full one this releases the ballast, because an engine
     /// may need space to open.
     pub(in crate::node) fn new(dir: &Path, engine_dir: PathBuf, floor: Option<u64>) -> Self {
-        let total = space::volume(dir).map_or_else(
+        let total = env::usable_space(dir).map_or_else(
             |error| {
                 tracing::warn!(%error, "cannot measure free space: the disk guard is off");
                 0
@@ -87,6 +89,11 @@ impl DiskGuard {
             }),
             store: Mutex::default(),
             below: AtomicBool::new(false),
+            is_in_memory: env::is_in_memory(dir),
+            meter: Mutex::default(),
+            awaited: watch::Sender::new(false),
+            upkeep_wanted: Notify::new(),
+            refusals: Throttle::new(1),
         };
         guard.measure_volume();
         guard
@@ -106,44 +113,117 @@ impl DiskGuard {
 
     /// The free space less what admitted entries will take.
     pub(in crate::node) fn free(&self) -> u64 {
-        Budget {
-            reserve: 0,
-            reusable: 0,
-            ..self.budget()
-        }
-        .available(0)
+        let mut budget = self.budget();
+        budget.reserve = 0;
+        budget.at_rest.reusable = 0;
+        budget.available(0)
     }
 
     pub(in crate::node) fn floor(&self) -> u64 {
         self.lock().floor
     }
 
-    /// Whether the last measurement was below the floor.
+    /// Whether writes are refused, by the last measurement.
     pub(in crate::node) fn is_below(&self) -> bool {
         self.below.load(Ordering::Relaxed)
     }
 
-    /// Briefly delays a burst that only the estimates for unsynced writes would refuse.
-    pub(in crate::node) async fn wait_for_space(&self, bytes: usize) {
-        let mut waited = Duration::ZERO;
-        while waited < WAIT_MAX && self.budget().may_fit_soon(bytes as u64) {
-            sleep(WAIT_STEP).await;
-            waited += WAIT_STEP;
-        }
+    /// Whether writes wait for room, or are refused.
+    pub(in crate::node) fn is_short(&self) -> bool {
+        self.lock().is_short()
     }
 
     /// Admits `bytes` of entries on a leader, if the available space stays above the floor.
-    pub(in crate::node) fn spend(&self, bytes: usize) -> bool {
-        self.spend_if(bytes, |budget, bytes| {
-            budget.available(bytes) >= budget.floor
-        })
+    pub(in crate::node) fn admit(&self, bytes: usize) -> SpaceVerdict {
+        let mut budget = self.lock();
+        budget.has_refused_entries = false;
+        let verdict = budget.verdict(bytes as u64);
+        if verdict == SpaceVerdict::Fits {
+            budget.admitted += bytes as u64;
+        }
+        verdict
+    }
+
+    /// Admits the effects of a script. It has run, so it borrows from the floor instead of waiting.
+    pub(in crate::node) fn spend_on_script(&self, bytes: usize) -> bool {
+        let mut budget = self.lock();
+        let bytes = bytes as u64;
+        let fits = match budget.verdict(bytes) {
+            SpaceVerdict::Fits => true,
+            SpaceVerdict::Later => budget.available_to_follower(bytes) >= budget.floor / 2,
+            SpaceVerdict::Never => false,
+        };
+        if fits {
+            budget.admitted += bytes;
+        }
+        fits
+    }
+
+    /// Asks the upkeep to make room for a write that fits [later](SpaceVerdict::Later).
+    pub(in crate::node) fn await_room(&self, bytes: usize) {
+        let mut budget = self.lock();
+        budget.awaited = budget.awaited.max(Some(bytes as u64));
+        self.awaited.send_replace(true);
+        self.upkeep_wanted.notify_one();
+    }
+
+    /// Whether that write still has to wait.
+    pub(in crate::node) fn is_awaited(&self) -> bool {
+        if !self.awaited.current() {
+            return false;
+        }
+        let mut budget = self.lock();
+        let waits = |bytes| budget.verdict(bytes) == SpaceVerdict::Later;
+        let is_awaited = budget.awaited.is_some_and(waits);
+        if !is_awaited {
+            if budget
+                .awaited
+                .take()
+                .is_some_and(|bytes| budget.verdict(bytes) == SpaceVerdict::Fits)
+            {
+                budget.lacked_for = Duration::ZERO;
+            }
+            self.awaited.send_replace(false);
+        }
+        is_awaited
+    }
+
+    /// Waits until a write waits for room.
+    pub(in crate::node) async fn until_awaited(&self) {
+        // `self` keeps the sender alive, so this cannot fail.
+        drop(self.awaited.subscribe().wait_for(|awaited| *awaited).await);
+    }
+
+    /// Waits until the upkeep should look at a short disk again. Only the upkeep may wait here.
+    pub(in crate::node) async fn upkeep_wanted(&self) {
+        self.upkeep_wanted.notified().await;
+    }
+
+    /// A disk that is below its floor has logged that already.
+    pub(in crate::node) fn log_refusal(&self, bytes: usize) {
+        if !self.is_below() && self.refusals.pass(String::new()).is_some() {
+            let Budget { free, floor, .. } = self.budget();
+            tracing::warn!(
+                bytes,
+                free,
+                floor,
+                "refused a write that the disk has no room for"
+            );
+        }
     }
 
     /// Admits `bytes` of entries on a follower.
     pub(in crate::node) fn spend_as_follower(&self, bytes: usize) -> bool {
-        self.spend_if(bytes, |budget, bytes| {
-            budget.available_to_follower(bytes) >= budget.floor / 2
-        })
+        let mut budget = self.lock();
+        let fits = budget.available_to_follower(bytes as u64) >= budget.floor / 2;
+        if fits {
+            budget.admitted += bytes as u64;
+        }
+        // A heartbeat says nothing about the entries.
+        if bytes > 0 {
+            budget.has_refused_entries = !fits;
+        }
+        fits
     }
 
     /// Admits `bytes` of a temporary file, if the free space stays above the floor.
@@ -159,24 +239,12 @@ impl DiskGuard {
             FilePhase::Stopping => budget.floor.min(STOPPING_FLOOR),
         };
         let free = budget.free.saturating_sub(bytes as u64);
-        let fits = Budget {
-            free,
-            reusable: 0,
-            ..*budget
-        }
-        .available(0)
-            >= floor;
+        let mut after = *budget;
+        after.free = free;
+        after.at_rest.reusable = 0;
+        let fits = after.available(0) >= floor;
         if fits {
             budget.free = free;
-        }
-        fits
-    }
-
-    fn spend_if(&self, bytes: usize, fits: fn(&Budget, u64) -> bool) -> bool {
-        let mut budget = self.lock();
-        let fits = fits(&budget, bytes as u64);
-        if fits {
-            budget.admitted += bytes as u64;
         }
         fits
     }
@@ -185,40 +253,25 @@ impl DiskGuard {
     pub(in crate::node) fn sync_begins(&self) {
         let mut budget = self.lock();
         budget.syncing += std::mem::take(&mut budget.admitted);
+        self.meter.locked().is_syncing = true;
+    }
+
+    /// That sync has ended. The caller must measure the disk next.
+    pub(in crate::node) fn sync_ended(&self) {
+        self.meter.locked().is_syncing = false;
+    }
+
+    /// Sets the size that the engine would have after a compaction; `None` if none would begin.
+    pub(in crate::node) fn set_compacted_size(&self, bytes: Option<u64>) {
+        self.lock().compacted = bytes;
     }
 
     /// Sets space aside for a compaction's copy, until called with `None`.
     pub(in crate::node) fn set_compacting(&self, copy_bytes: Option<u64>) {
         let mut budget = self.lock();
         budget.compaction_peak = copy_bytes.map_or(0, |bytes| budget.engine + bytes);
-    }
-
-    fn measure_volume(&self) {
-        let Ok(volume) = space::volume(&self.dir) else {
-            return;
-        };
-        self.lock().free = volume.free_bytes;
-        let budget @ Budget {
-            free,
-            floor,
-            reserve,
-            ..
-        } = self.budget();
-        ballast::adjust(&self.dir, free, floor);
-        if budget.compaction_peak > 0 {
-            // The copy is temporary, and no reason to transfer leadership.
-            return;
-        }
-        let below = budget.is_below();
-        match (self.below.swap(below, Ordering::Relaxed), below) {
-            (false, true) => tracing::error!(
-                free,
-                floor,
-                reserve,
-                "the disk is nearly full: commands that may grow the data are refused"
-            ),
-            (true, false) => tracing::info!(free, floor, "the disk has enough free space again"),
-            _ => {}
+        if copy_bytes.is_some() {
+            self.meter.locked().compaction_begins(&budget);
         }
     }
 }
@@ -232,132 +285,6 @@ pub(in crate::node) fn grows(group: &Group) -> bool {
         }
     }
     false
-}
-
-impl DiskGuard {
-    /// Keeps the measurements current for as long as `machine` runs. Awaits `on_below` each time that
-    /// the space falls below the floor.
-    pub(in crate::node) async fn run<F: Future<Output = ()>>(
-        self: &Arc<Self>,
-        machine: &StateMachine,
-        workers: &dyn Workers,
-        on_below: impl Fn() -> F,
-    ) {
-        *self.store.locked() = Arc::downgrade(machine.store());
-        self.set_compacting(None);
-        // Calls into the engine may block for long, and must not delay the volume's measurement.
-        tokio::join!(
-            self.watch_volume(machine, workers, on_below),
-            self.watch_engine(machine, workers),
-            self.watch_reusable(machine, workers)
-        );
-    }
-
-    async fn watch_volume<F: Future<Output = ()>>(
-        self: &Arc<Self>,
-        machine: &StateMachine,
-        workers: &dyn Workers,
-        on_below: impl Fn() -> F,
-    ) {
-        let durable = machine.has_durable_engine();
-        let mut was_below = false;
-        loop {
-            if !durable {
-                // A volatile engine writes nothing until the log is purged.
-                self.lock().admitted = 0;
-            }
-            let guard = self.clone();
-            env::blocking(workers, move || guard.measure_volume()).await;
-            machine
-                .flusher()
-                .limit_unsynced(self.budget().unsynced_changes_max());
-            let below = self.is_below();
-            if below && !was_below {
-                on_below().await;
-            }
-            was_below = below;
-            sleep(POLL_INTERVAL).await;
-        }
-    }
-
-    async fn watch_engine(self: &Arc<Self>, machine: &StateMachine, workers: &dyn Workers) {
-        loop {
-            let started = Instant::now();
-            self.measure(machine, workers).await;
-            let budget = self.budget();
-            let rest = started.elapsed() * REST_FACTOR;
-            let plenty = budget.available(0) / 16 > budget.floor;
-            sleep(match plenty {
-                true => 10 * rest.clamp(POLL_INTERVAL, 10 * POLL_INTERVAL),
-                false => rest.clamp(POLL_INTERVAL, 10 * POLL_INTERVAL),
-            })
-            .await;
-        }
-    }
-
-    /// While space is short, asks the engine after each sync how much of its files it can reuse.
-    async fn watch_reusable(&self, machine: &StateMachine, workers: &dyn Workers) {
-        let engine = machine.store().engine();
-        let Some(costs) = engine.costs() else { return };
-        let mut measured_at = None;
-        loop {
-            let started = Instant::now();
-            let budget = Budget {
-                reusable: 0,
-                ..self.budget()
-            };
-            let version =
-                Some([Call::Sync, Call::Compact, Call::Replace].map(|call| costs.of(call).calls));
-            if budget.reserve == 0 || !budget.is_low() {
-                self.lock().reusable = 0;
-                measured_at = None;
-            } else if measured_at != version {
-                measured_at = version;
-                let engine = engine.clone();
-                let ask = move || engine.property(space::REUSABLE_BYTES)?.parse().ok();
-                let reusable = env::blocking(workers, ask).await;
-                self.lock().reusable = reusable.flatten().unwrap_or(0);
-            }
-            sleep(POLL_INTERVAL.max(started.elapsed() * REST_FACTOR)).await;
-        }
-    }
-
-    /// Measures the engine's files, its reserve and the volume now.
-    pub(in crate::node) async fn measure(
-        self: &Arc<Self>,
-        machine: &StateMachine,
-        workers: &dyn Workers,
-    ) {
-        let (guard, engine) = (self.clone(), machine.store().engine().clone());
-        let snapshots = machine.snapshot_dir().clone();
-        let measure = move || {
-            let listed = engine
-                .properties()
-                .into_iter()
-                .find(|name| name == space::RESERVE_BYTES);
-            let mut reserve = listed.and_then(|name| engine.property(&name)?.parse().ok());
-            let mut bytes = space::allocated_bytes(&guard.engine_dir);
-            if !engine.caps().contains(Caps::DURABLE) {
-                // The state is in a snapshot file, and the next one is written beside it.
-                let newest = snapshots.complete().unwrap_or_default().pop();
-                bytes = newest.map_or(0, |(_, path)| space::allocated_bytes(&path));
-                reserve = Some(bytes);
-            }
-            {
-                let mut budget = guard.lock();
-                (budget.engine, budget.reserve) = (bytes, reserve.unwrap_or(0));
-            }
-            guard.measure_volume();
-        };
-        env::blocking(workers, measure).await;
-    }
-
-    /// The sync announced by [`DiskGuard::sync_begins`] has ended, and has been measured.
-    pub(in crate::node) fn sync_ended(&self) {
-        let mut budget = self.lock();
-        let written = std::mem::take(&mut budget.syncing);
-        budget.reusable = budget.reusable.saturating_sub(written);
-    }
 }
 
 #[cfg(test)]

@@ -1,26 +1,25 @@
 //! Judges the members by their progress. [`judge`] is a pure function of their reports. It decides
-//! what the status says, who attracts clients, who should lead, who may stop, and how writes are paced.
+//! what the status says, who attracts clients, who should lead, who may stop, and how far the
+//! majority lags.
 //!
 //! It compares members with each other. Overload, a long command and equally slow machines delay all
 //! members alike, and so are the fault of none.
 
 mod evidence;
 mod faults;
-mod floor;
+mod lag;
 mod leader;
-mod pacing;
 pub(super) mod report;
 #[cfg(test)]
 mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::Duration;
 
 pub(super) use self::evidence::{Evidence, Observed};
 pub(super) use self::faults::{BEHIND_MS, Fault, Stage, is_slower};
-pub(super) use self::floor::SpacingFloor;
 pub(super) use self::leader::{CURRENT_LAG_MAX_MS, Move, Reason};
 use crate::raft::NodeId;
+use crate::raft::apply::throttle::Debt;
 
 #[derive(Debug, Default)]
 pub(super) struct Verdict {
@@ -33,8 +32,8 @@ pub(super) struct Verdict {
     pub(super) successors: Vec<NodeId>,
     /// The handover that the leader should make.
     pub(super) next_move: Option<Move>,
-    /// The least time between two of the leader's entries.
-    pub(super) spacing: Duration,
+    /// What the followers that a majority needs have left to apply, if they lag.
+    pub(super) majority_debt: Option<Debt>,
     /// The voters that must not stop now.
     pub(super) must_stay: BTreeMap<NodeId, StopRefusal>,
 }
@@ -65,7 +64,7 @@ pub(super) fn judge(evidence: &Evidence) -> Verdict {
             .into_iter()
             .filter(|id| evidence.members[id].holds_log)
             .collect(),
-        spacing: pacing::spacing(evidence),
+        majority_debt: lag::majority_debt(evidence),
         must_stay: must_stay.collect(),
         faults,
     }

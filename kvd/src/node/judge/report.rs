@@ -78,6 +78,8 @@ pub(in crate::node) struct MemberProgress {
     /// It waits to stop, or stops, and lets the quorum end if all voters do. From release 0.7.0.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub(in crate::node) stops_with_all: bool,
+    /// The total time that it has delayed writes as the leader. From release 0.8.0.
+    pub(in crate::node) delayed_us: u64,
     /// Its memory budget.
     pub(in crate::node) budget_mib: u64,
 }

@@ -218,10 +218,8 @@ fn only_a_lagging_majority_slows_writes() {
         for id in 1..=lagging {
             fall_behind(&mut evidence, id);
         }
-        assert_eq!(
-            judge(&evidence).spacing.as_millis(),
-            if is_paced { 20 } else { 0 }
-        );
+        let delay = judge(&evidence).majority_debt.map(|debt| debt.delay());
+        assert_eq!(delay.map(|delay| delay.as_millis()), is_paced.then_some(20));
     }
 }
 
@@ -264,6 +262,6 @@ fn followers_are_waited_for_through_a_short_hang_but_not_a_long_one() {
                 sidelined: false,
             });
         }
-        assert_eq!(!judge(&evidence).spacing.is_zero(), is_paced);
+        assert_eq!(judge(&evidence).majority_debt.is_some(), is_paced);
     }
 }

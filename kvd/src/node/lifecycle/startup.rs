@@ -23,7 +23,6 @@ use crate::node::peer::names::prefetch_names;
 use crate::node::services::Services;
 use crate::node::upkeep::log_format;
 use crate::node::upkeep::maintain::Maintenance;
-use crate::node::upkeep::merge::Merger;
 use crate::node::watchdog::{Landmarks, Watchdog};
 use crate::node::write::Proposer;
 use crate::raft::apply::state_machine;
@@ -130,7 +129,6 @@ impl Lifecycle {
             services.turns.clone(),
             services.compactor.clone(),
             services.archiver.clone(),
-            self.resources.budgets.clone(),
         );
         // It ends by itself, with the last client that waits.
         self.spawn_io(Proposer::run_deadlines(Arc::downgrade(&services.proposer)));
@@ -146,14 +144,13 @@ impl Lifecycle {
             self.spawn(services.time.clone().run()),
             self.spawn(services.ticker.clone().run()),
             self.spawn(services.indexer.clone().run()),
-            self.spawn(maintenance.run()),
             self.spawn(self.clone().greet(services.greeter.clone())),
             self.spawn(services.barrier.clone().run_freshness()),
             self.spawn(services.users.clone().run()),
             self.spawn(watch_disk(core.clone())),
-            // The merger reads the cache's statistics, which wait while a large value enters the
-            // table. On Raft's thread, that would delay heartbeats.
-            self.spawn_io(Merger::new(core.machine.clone(), core.disk.clone()).run()),
+            // A merge reads the cache's statistics, which wait while a large value enters the table.
+            // On Raft's thread, that would delay heartbeats.
+            self.spawn_io(maintenance.run()),
             self.spawn(
                 services
                     .compactor
@@ -370,6 +367,8 @@ impl Lifecycle {
 /// A leader that runs out of space transfers leadership, once: the next may have more.
 async fn watch_disk(core: Arc<Core>) {
     core.disk
-        .run(&core.machine, &*core.env.workers, || core.step_down())
+        .run(&core.machine, &core.log, &*core.env.workers, || {
+            core.step_down()
+        })
         .await;
 }

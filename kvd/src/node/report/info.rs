@@ -135,7 +135,7 @@ pub(in crate::node) fn member_info(core: &Core, levels: &Levels) -> Vec<(String,
         ),
         (
             "raft_pacing_seconds",
-            format!("{:.3}", core.board.spacing().as_secs_f64()),
+            format!("{:.3}", core.pacing().as_secs_f64()),
         ),
         (
             "raft_fault",

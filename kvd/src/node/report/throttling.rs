@@ -37,7 +37,7 @@ fn name(limit: BacklogLimit) -> &'static str {
         BacklogLimit::Memory => "memory",
         BacklogLimit::RecoveryTarget => "recovery-target",
         BacklogLimit::DiskSpace => "disk-space",
-        BacklogLimit::ShortWrites => "engine",
+        BacklogLimit::ShortWrites | BacklogLimit::Merges => "engine",
     }
 }
 
@@ -54,7 +54,7 @@ fn remedy(limit: BacklogLimit, engine: &str, caps: Caps, backlog_bytes_max: usiz
         BacklogLimit::DiskSpace => "free disk space or enlarge the volume".to_owned(),
         BacklogLimit::RecoveryTarget => format!("raise --recovery-target or {faster}"),
         BacklogLimit::Memory if budget_helps => format!("raise --maxmemory or {faster}"),
-        BacklogLimit::Memory | BacklogLimit::ShortWrites => faster,
+        BacklogLimit::Memory | BacklogLimit::ShortWrites | BacklogLimit::Merges => faster,
     }
 }
 

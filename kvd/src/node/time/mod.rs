@@ -12,11 +12,12 @@ use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 use kvd_core::lock::Locked as _;
 use openraft::type_config::async_runtime::watch::WatchReceiver as _;
-use tokio::time::{Instant, sleep, timeout, timeout_at};
+use tokio::time::{Instant, timeout, timeout_at};
 
 use self::leader::{Correction, LeaderTime, Majority, TOLERANCE_MS};
 use super::core::{Core, Leadership};
 use super::peer::greeting::{Answer, greet};
+use crate::env::next_poll;
 use crate::raft::NodeId;
 
 /// How often the leader polls the voters' clocks.
@@ -138,7 +139,7 @@ impl Timekeeper {
     /// Keeps the leader's time in line with the voters' clocks.
     pub(super) async fn run(self: Arc<Self>) {
         loop {
-            sleep(POLL_INTERVAL).await;
+            next_poll(POLL_INTERVAL).await;
             if let Leadership::Mine { term } = self.core.leadership() {
                 let _one = self.polling.lock().await;
                 self.correct_time(term, false).await;

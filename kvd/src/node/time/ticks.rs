@@ -10,7 +10,7 @@ use kvd_core::resp::{Reply, refusal};
 use tokio::time::{Instant, sleep};
 
 use super::{POLL_INTERVAL, Timekeeper};
-use crate::env::Watched as _;
+use crate::env::{Watched as _, next_poll};
 use crate::node::core::{Core, Leadership};
 use crate::node::membership::feature_level::Levels;
 use crate::node::write::Proposer;
@@ -51,6 +51,13 @@ impl Ticker {
                 TICK_INTERVAL
             })
             .await;
+            if !self.core.machine.progress().current().expiring {
+                tokio::select! {
+                    biased;
+                    () = self.core.until_active() => {}
+                    () = next_poll(POLL_INTERVAL) => {}
+                }
+            }
         }
     }
 

@@ -11,7 +11,7 @@ use crate::raft::apply::state_machine::StateMachine;
 pub(in crate::node) struct Budgets {
     plan: MemoryPlan,
     maxmemory: Option<usize>,
-    pub(in crate::node) recovery_target: Duration,
+    recovery_target: Duration,
 }
 
 impl Budgets {

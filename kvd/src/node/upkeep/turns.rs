@@ -4,8 +4,7 @@
 //! enough members hold a lower one. Only latency depends on it, so a member that does not answer, or
 //! is too old to know the request, counts as idle.
 //!
-//! A member asks before its checkpoint is due, and the flusher knows nothing of turns. So waiting for
-//! one never breaks a limit.
+//! A member asks before its checkpoint is due, so waiting for a turn never breaks a limit (see `plan`).
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;

@@ -109,7 +109,7 @@ impl ReportExchange<'_> {
     fn is_urgent(&self, last_index: u64) -> bool {
         let core = self.core;
         core.term_led_by_raft().is_some()
-            && (core.log.stats().last_index > last_index || !core.board.spacing().is_zero())
+            && (core.log.stats().last_index > last_index || !core.pacing().is_zero())
             || core.vitals.hang().is_some()
             || Duration::from_millis(core.vitals.waits().log_ms) >= 2 * INTERVAL
     }

@@ -27,6 +27,7 @@ use self::sideline::Sideliner;
 use super::core::Core;
 use super::judge::{Verdict, judge};
 use crate::metrics::status::Hang;
+use crate::raft::apply::throttle::Debt;
 use crate::raft::transport::RequestClient;
 use crate::{env, exit_code};
 
@@ -141,12 +142,23 @@ impl Watchdog {
             } else {
                 core.board.publish(Verdict::default());
             }
+            self.report_debt();
         }
+    }
+
+    /// Reports to the throttle how far this node's apply or the majority is behind, if it leads.
+    fn report_debt(&self) {
+        let verdict = self.core.board.verdict();
+        let debts = [verdict.majority_debt, self.core.machine.apply_debt()];
+        let leads = self.core.term_led_by_raft().is_some();
+        let debt = Debt::largest(debts.into_iter().flatten()).filter(|_| leads);
+        self.core.machine.flusher().report_debt(debt);
     }
 
     async fn probe_log(&self) {
         let log = &self.core.log;
         loop {
+            self.core.until_active().await;
             let flushes = log.activity().flushes;
             sleep(PROBE_INTERVAL).await;
             // One of them is the last probe.

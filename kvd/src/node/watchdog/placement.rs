@@ -55,6 +55,7 @@ impl<'a> Placement<'a> {
     pub(super) async fn run(mut self) {
         let core = self.core;
         loop {
+            core.until_active().await;
             let began = Instant::now();
             sleep(POLL_INTERVAL).await;
             // One long pause of this process must not use up the patience.

@@ -12,14 +12,14 @@ use tokio::time::Instant;
 use super::callers::Callers;
 use super::deadlines::InFlight;
 use super::flight::{FlightShare, FlightSlot};
-use super::job::{refuse, reject};
+use super::job::{Eligible, Job, refuse, reject};
 use super::pipeline::Predecessors;
 use super::queue::JobQueue;
 use super::scripts::ScriptStage;
 use super::withdrawal::ForwardedAttempts;
 use crate::access::Access;
 use crate::node::core::Core;
-use crate::node::disk::grows;
+use crate::node::disk::SpaceVerdict;
 use crate::node::peer::publish::Publisher;
 use crate::node::setup::NodeMetrics;
 use crate::node::time::Timekeeper;
@@ -46,6 +46,7 @@ pub(super) struct Appender {
 /// A permit to append one entry.
 pub(super) struct AppendPermit {
     pub(super) share: FlightShare,
+    pub(super) eligible: Eligible,
     /// Held until the entry is applied.
     pub(super) entry: FlightSlot,
     /// `None` while the previous entry is not committed. Scripts may run then, but nothing is appended.
@@ -71,8 +72,6 @@ impl Appender {
             .into_iter()
             .partition(|job| job.term.is_some_and(|expected| expected != term));
         refuse(stale);
-        let bytes = jobs.iter().map(|job| job.group.bytes()).sum();
-        self.core.disk.wait_for_space(bytes).await;
         let resets = jobs.iter().any(|job| resets_time(&job.group));
         let time_ms = if resets {
             self.time.restart_time(term).await
@@ -89,10 +88,7 @@ impl Appender {
             .into_iter()
             .partition(|job| job.grants().all(|grant| users.has_grant(grant)));
         reject(outdated, &outcome::user_changed());
-        let (mut jobs, full): (Vec<_>, Vec<_>) = jobs
-            .into_iter()
-            .partition(|job| self.core.disk.spend(job.group.bytes()) || !grows(&job.group));
-        reject(full, &outcome::disk_full());
+        let mut jobs = self.with_space(jobs);
         if jobs.is_empty() {
             return None;
         }
@@ -140,6 +136,9 @@ impl Appender {
         let commands: usize = jobs.iter().map(|job| job.group.len()).sum();
         self.metrics.entry(commands as u64);
         let now = Instant::now();
+        if permit.eligible == Eligible::All {
+            self.core.machine.flusher().spend_delay(1, now);
+        }
         let phases = self.core.log.phases();
         if let Some(oldest) = jobs.iter().map(|job| job.ticket.arrived).min() {
             phases.queue.note(now.saturating_duration_since(oldest));
@@ -214,5 +213,31 @@ impl Appender {
                 .await,
         );
         Some(())
+    }
+
+    /// Returns the batches that the disk has room for. The others go back to the queue if the upkeep
+    /// will make room, and are refused if they need more.
+    fn with_space(&self, jobs: Vec<Job>) -> Vec<Job> {
+        let mut admitted = Vec::with_capacity(jobs.len());
+        let mut later = Vec::new();
+        let mut refused = Vec::new();
+        for job in jobs {
+            let bytes = job.group.bytes();
+            match self.core.disk.admit(bytes) {
+                SpaceVerdict::Fits => admitted.push(job),
+                SpaceVerdict::Later if !Eligible::BookkeepingAndDeletions.includes(&job) => {
+                    self.core.disk.await_room(bytes);
+                    later.push(job);
+                }
+                SpaceVerdict::Never if job.grows() => {
+                    self.core.disk.log_refusal(bytes);
+                    refused.push(job);
+                }
+                SpaceVerdict::Later | SpaceVerdict::Never => admitted.push(job),
+            }
+        }
+        self.queue.push_back_to_front(later);
+        reject(refused, &outcome::disk_full());
+        admitted
     }
 }

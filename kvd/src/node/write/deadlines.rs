@@ -101,6 +101,12 @@ impl Deadlines {
         self.queue.review();
     }
 
+    /// Whether this is a sole member without a batch, queued or in flight.
+    pub(super) fn is_idle(&self) -> bool {
+        let windows = self.flight.windows();
+        self.queue.is_empty() && windows.unapplied.is_empty() && !self.core.has_peers()
+    }
+
     /// Answers the queued batches that cannot wait any longer.
     pub(super) fn expire_queued(&self) {
         if self.queue.is_empty() {
@@ -114,7 +120,8 @@ impl Deadlines {
                 script_time.is_some()
                     || self.core.is_in_long_apply()
                     || self.core.machine.flusher().is_throttled()
-                    || !self.core.board.spacing().is_zero()
+                    || self.core.machine.flusher().write_delay().is_some()
+                    || self.core.disk.is_awaited()
             }
             // The leader bounds the requests that fill the window.
             _ => !self.flight.windows().forwarded.has_room(FlightShare::Usual),

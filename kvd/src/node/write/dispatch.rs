@@ -1,6 +1,7 @@
 //! The loop that empties the queue: it asks `schedule`, and then appends, forwards or waits.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use tokio::task::coop::consume_budget;
 use tokio::time::{Instant, sleep, sleep_until};
@@ -12,11 +13,17 @@ use super::deadlines::Deadlines;
 use super::distance::Distance;
 use super::flight::{Flight, FlightShare, FlightStage};
 use super::forward::{Forwarder, Leader};
-use super::job::Job;
+use super::job::{Eligible, Job};
 use super::queue::JobQueue;
-use super::schedule::{Backlog, Decision, LeaderSituation, Linger, Situation, WaitFor, decide};
+use super::schedule::{Decision, LeaderSituation, Linger, Obstacle, Situation, WaitFor, decide};
 use super::scripts::ScriptStage;
 use crate::node::core::{Core, Leadership};
+use crate::raft::apply::checkpoints::flusher::Clearance;
+use crate::raft::apply::state_machine::BacklogLimit;
+use crate::raft::apply::throttle::DebtSource;
+
+/// How often batches that wait for disk space look at the guard's measurement.
+const SPACE_INTERVAL: Duration = Duration::from_millis(5);
 
 pub(super) struct Dispatcher {
     pub(super) core: Arc<Core>,
@@ -93,15 +100,15 @@ impl Dispatcher {
         last_sent: &mut Instant,
         linger: Option<Linger>,
     ) -> Option<WaitFor> {
-        // The first rule needs no summary of the queue, which a backlog makes long.
-        let backlog = self.backlog();
-        if let Some(event) = backlog.wait(*last_sent, Instant::now()) {
-            return Some(event);
-        }
-        let mut situation = self.situation(*last_sent, FlightShare::in_entry)?;
+        // The first rule needs no summary of the queue, which an obstacle makes long.
+        let now = Instant::now();
+        let eligible = match self.eligible(now) {
+            Ok(eligible) => eligible,
+            Err(obstacle) => return Some(obstacle.wait(now)),
+        };
+        let mut situation = self.situation(*last_sent, eligible, FlightShare::in_entry)?;
         let queued = situation.queue.batches;
         situation.leader = Some(LeaderSituation {
-            backlog,
             is_sole_voter: self.core.alone().is_some(),
             callers: self.callers.recent(queued),
             linger,
@@ -116,6 +123,7 @@ impl Dispatcher {
                 *last_sent = situation.now;
                 let permit = AppendPermit {
                     share,
+                    eligible,
                     entry: self.flight.take(FlightStage::UnappliedEntries, share),
                     uncommitted: Some(self.flight.take(FlightStage::UncommittedEntries, share)),
                     predecessors: None,
@@ -131,6 +139,7 @@ impl Dispatcher {
                 let share = FlightShare::Usual;
                 let permit = AppendPermit {
                     share,
+                    eligible,
                     entry: self.flight.take(FlightStage::UnappliedEntries, share),
                     uncommitted: None,
                     predecessors: Some(predecessors),
@@ -145,7 +154,7 @@ impl Dispatcher {
     }
 
     fn follow(&self, leader: Leader, last_sent: &mut Instant) -> Option<WaitFor> {
-        let situation = self.situation(*last_sent, FlightShare::in_request)?;
+        let situation = self.situation(*last_sent, Eligible::All, FlightShare::in_request)?;
         match decide(&situation) {
             Decision::Wait(event) => Some(event),
             Decision::Send(share) => {
@@ -162,31 +171,63 @@ impl Dispatcher {
     fn situation(
         &self,
         last_sent: Instant,
+        eligible: Eligible,
         share_of: fn(&Job) -> FlightShare,
     ) -> Option<Situation> {
         Some(Situation {
             now: Instant::now(),
             last_sent,
-            queue: self.queue.summary(share_of)?,
+            queue: self.queue.summary(eligible, share_of)?,
             windows: self.flight.windows(),
             delays: self.distance.delays_for_write(),
             leader: None,
         })
     }
 
-    fn backlog(&self) -> Backlog {
-        if self.queue.is_paced() {
-            Backlog::LongBatches
-        } else if self.core.machine.flusher().is_full() {
-            Backlog::Engine
+    /// The batches that may leave now, or the reason why none may.
+    fn eligible(&self, now: Instant) -> Result<Eligible, Obstacle> {
+        const DISK_SPACE: DebtSource = DebtSource::Backlog(BacklogLimit::DiskSpace);
+        if self.queue.awaits_long_batches() {
+            return Err(Obstacle::LongBatches);
+        }
+        let (end, source) = match self.core.machine.flusher().clearance(now) {
+            Clearance::Stopped => return Err(Obstacle::Engine),
+            _ if self.core.disk.is_awaited() => (now + SPACE_INTERVAL, DISK_SPACE),
+            Clearance::At(end, source) => (end, source),
+            Clearance::Now => return Ok(Eligible::All),
+        };
+        let exempt = if self.core.disk.is_short() {
+            Eligible::BookkeepingAndDeletions
         } else {
-            Backlog::Spacing(self.core.board.spacing())
+            Eligible::Bookkeeping
+        };
+        if self.queue.has(exempt) {
+            Ok(exempt)
+        } else {
+            Err(Obstacle::Delay(end, source))
         }
     }
 
     async fn wait_for(&self, event: WaitFor) {
         match event {
             WaitFor::Time(at) => sleep_until(at).await,
+            WaitFor::Delay(end, source) => {
+                let _stall = match source {
+                    DebtSource::Backlog(limit) => {
+                        Some(self.core.machine.flusher().begin_stall(limit))
+                    }
+                    DebtSource::Apply | DebtSource::Majority => None,
+                };
+                let began = Instant::now();
+                sleep_until(end).await;
+                // The leader's own apply is work, and too much of it is an overload.
+                if source == DebtSource::Apply {
+                    return;
+                }
+                let delayed_us = began.elapsed().as_micros() as u64;
+                let board = &self.core.board;
+                board.update(|progress| progress.delayed_us += delayed_us);
+            }
             WaitFor::FreedSlot => self.flight.freed().await,
             WaitFor::EngineRoom => {
                 // If the flusher has stopped, so does Raft.

@@ -1,4 +1,4 @@
-//! Paces long batches, so that a short one waits for little of their work.
+//! Limits long batches, so that a short one waits for little of their work.
 //!
 //! Those in flight have a limit on their expected time. *Heavy* ones are those that apply has deferred,
 //! and the later parts of their pipelines. Only one entry in flight has any. It takes about as many as

@@ -9,8 +9,10 @@ use tokio::time::Instant;
 
 use crate::admission::{Ticket, WorkClass};
 use crate::metrics::command_times::CommandTimes;
+use crate::node::disk;
 use crate::node::messages::BatchResult;
 use crate::raft::apply::costs::BatchKind;
+use crate::raft::apply::entries::batch::{META_INDEX, META_SHARD};
 use crate::raft::apply::entries::outcome::AppliedBatch;
 use crate::raft::apply::scripts::rehearsal::has_scripts;
 use crate::raft::entry::Group;
@@ -31,14 +33,37 @@ pub(super) enum Outcome {
     SendAlone,
 }
 
+/// The batches that may leave while others are delayed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Eligible {
+    All,
+    /// Ticks, membership changes and the like, which cause little work.
+    Bookkeeping,
+    /// Also what frees a short disk.
+    BookkeepingAndDeletions,
+}
+
+impl Eligible {
+    pub(super) fn includes(self, job: &Job) -> bool {
+        match self {
+            Eligible::All => true,
+            // The queue refuses such a batch.
+            _ if job.done.is_closed() || job.ticket.is_cancelled() => false,
+            Eligible::Bookkeeping => job.is_bookkeeping(),
+            Eligible::BookkeepingAndDeletions => job.is_bookkeeping() || job.is_deletion(),
+        }
+    }
+}
+
 /// A batch that waits for its outcome.
 pub(super) struct Job {
     pub(super) group: Group,
     pub(super) ticket: Ticket,
     /// Found on the client's thread, since a transaction may have millions of commands.
     pub(super) has_scripts: bool,
-    /// Computed when it is first needed.
+    /// These two are computed when they are first needed.
     pub(super) kind: OnceLock<Option<BatchKind>>,
+    pub(super) grows: OnceLock<bool>,
     /// How long it is expected to execute; zero for a short batch.
     pub(super) expected_time: Duration,
     /// The deadline for finding a leader.
@@ -77,6 +102,7 @@ impl Job {
             group,
             ticket,
             kind: OnceLock::new(),
+            grows: OnceLock::new(),
             expected_time: Duration::ZERO,
             hold_until: Instant::now() + hold,
             term: None,
@@ -130,6 +156,26 @@ impl Job {
     /// Whether it may still wait for a leader.
     pub(super) fn may_be_held(&self, now: Instant) -> bool {
         self.hold_until > now && self.term.is_none() && !self.group.is_attempt
+    }
+
+    /// Whether one of its commands may grow the data. What a script does shows only when it runs.
+    pub(super) fn grows(&self) -> bool {
+        *self.grows.get_or_init(|| disk::grows(&self.group))
+    }
+
+    /// Whether it can only shrink the data. A blocking pop must stay where it can be withdrawn.
+    pub(super) fn is_deletion(&self) -> bool {
+        !(self.group.is_internal() || self.has_scripts || self.group.is_attempt || self.grows())
+    }
+
+    /// The steps that fill an index or move slots are internal too, but they are bulk writes.
+    fn is_bookkeeping(&self) -> bool {
+        if !self.group.is_internal() {
+            return false;
+        }
+        let mut args = Vec::new();
+        drop(self.group.commands().next_into(&mut args));
+        !matches!(args.first().copied(), Some(META_INDEX | META_SHARD))
     }
 
     /// Whether this is a step of a membership change or other bookkeeping, which never gets BUSY.

@@ -82,6 +82,9 @@ pub(super) const ENTRY_BYTES_MAX: usize = 1 << 20;
 /// The delay before a refused batch is retried, unless leadership changes first.
 const RETRY_AFTER: Duration = Duration::from_millis(20);
 
+/// Without any batch, only the status of the queue can change.
+const IDLE_REVIEW_INTERVAL: Duration = Duration::from_secs(1);
+
 /// The entrance to the write path.
 pub(super) struct Proposer {
     core: Arc<Core>,
@@ -304,6 +307,15 @@ impl Proposer {
                 return;
             };
             proposer.deadlines.enforce();
+            if proposer.deadlines.is_idle() {
+                let arrival = proposer.queue.arrival();
+                drop(proposer);
+                tokio::select! {
+                    biased;
+                    () = arrival.notified() => {}
+                    () = env::next_poll(IDLE_REVIEW_INTERVAL) => {}
+                }
+            }
         }
     }
 }

@@ -19,7 +19,7 @@ use super::callers::Callers;
 use super::distance::Distance;
 use super::flight::FlightShare;
 use super::heavy::{LongAllowance, LongBatches, LongEntry};
-use super::job::{Job, Outcome, refuse, reject};
+use super::job::{Eligible, Job, Outcome, refuse, reject};
 use super::schedule::QueueSummary;
 use super::{ENTRY_BYTES_MAX, ENTRY_COMMANDS_MAX, RETRY_AFTER};
 use crate::admission::limits::{HIGH_DELAY, LARGE_BYTES, LONG_WRITE_TIME, LONG_WRITES_IN_FLIGHT};
@@ -50,6 +50,11 @@ pub(super) struct JobQueue {
     wake_length: AtomicUsize,
     #[new(default)]
     wake: Notify,
+    #[new(default)]
+    arrival: Arc<Notify>,
+    /// At the last review: another node that leads, and how long the leader had delayed writes.
+    #[new(default)]
+    delayed: Mutex<(Option<NodeId>, Duration)>,
 }
 
 #[derive(Default)]
@@ -83,9 +88,28 @@ impl ClassQueues {
 #[derive(Default)]
 struct Selection {
     jobs: Vec<Job>,
+    batches: usize,
     commands: usize,
     bytes: usize,
     work: u64,
+}
+
+impl Selection {
+    /// Adds the size of a batch, unless the entry would be too large. The first batch always fits.
+    fn count_if_it_fits(&mut self, job: &Job, work: u64) -> bool {
+        let commands = self.commands + job.group.len();
+        let bytes = self.bytes + job.group.bytes();
+        let work = self.work + work;
+        let is_full = commands > ENTRY_COMMANDS_MAX || bytes > ENTRY_BYTES_MAX || work > ENTRY_WORK;
+        if is_full && self.batches > 0 {
+            return false;
+        }
+        self.batches += 1;
+        self.commands = commands;
+        self.bytes = bytes;
+        self.work = work;
+        true
+    }
 }
 
 impl JobQueue {
@@ -98,15 +122,24 @@ impl JobQueue {
             self.classify(job);
         }
         let mut queue = self.classes.locked();
+        let was_empty = queue.len() == 0;
         for job in jobs {
             self.enqueue(&mut queue, job);
         }
         let waiting = queue.len();
         drop(queue);
         self.callers.arrived(waiting);
+        if was_empty {
+            self.arrival.notify_one();
+        }
         if waiting >= self.wake_length.load(Ordering::SeqCst) {
             self.wake.notify_one();
         }
+    }
+
+    /// It is notified when a batch arrives in the empty queue, for the task that enforces deadlines.
+    pub(super) fn arrival(&self) -> Arc<Notify> {
+        self.arrival.clone()
     }
 
     /// Waits until a batch is queued. It may return earlier.
@@ -134,17 +167,22 @@ impl JobQueue {
         }
     }
 
-    /// `None` if it is empty.
-    pub(super) fn summary(&self, share_of: fn(&Job) -> FlightShare) -> Option<QueueSummary> {
+    /// `None` if no batch is eligible.
+    pub(super) fn summary(
+        &self,
+        eligible: Eligible,
+        share_of: fn(&Job) -> FlightShare,
+    ) -> Option<QueueSummary> {
         let queue = self.classes.locked();
         let mut summary = QueueSummary {
-            batches: queue.len(),
+            batches: 0,
             commands: 0,
             bytes: 0,
             has_scripts: false,
             share: FlightShare::SMALLEST,
         };
-        for job in queue.iter() {
+        for job in queue.iter().filter(|job| eligible.includes(job)) {
+            summary.batches += 1;
             summary.commands += job.group.len();
             summary.bytes += job.group.bytes();
             summary.has_scripts |= job.has_scripts;
@@ -209,11 +247,28 @@ impl JobQueue {
     }
 
     /// Takes the batches of the leader's next entry.
-    pub(super) fn take_for_entry(&self) -> Vec<Job> {
-        self.take(|| self.long_allowance())
+    pub(super) fn take_for_entry(&self, eligible: Eligible) -> Vec<Job> {
+        if eligible == Eligible::All {
+            return self.take(|| self.long_allowance());
+        }
+        let mut selection = Selection::default();
+        let mut allowance = self.long_allowance();
+        self.extract(|job| {
+            eligible.includes(job)
+                && (job.ticket.class == WorkClass::Short || allowance.admits(job))
+                && selection.count_if_it_fits(job, self.core.machine.estimated_work(&job.group))
+        })
     }
 
-    /// Takes the batches of a follower's next request. The leader paces them.
+    /// Whether an entry could take one of these batches now.
+    pub(super) fn has(&self, eligible: Eligible) -> bool {
+        let queue = self.classes.locked();
+        let is_admitted = |job: &Job| self.long_allowance().admits(job);
+        queue.short.iter().any(|job| eligible.includes(job))
+            || (queue.long.iter()).any(|job| eligible.includes(job) && is_admitted(job))
+    }
+
+    /// Takes the batches of a follower's next request. The leader limits them.
     pub(super) fn take_for_request(&self) -> Vec<Job> {
         let jobs = self.take(|| LongAllowance::UNLIMITED);
         // That only records the turn of the long batches.
@@ -227,7 +282,7 @@ impl JobQueue {
     }
 
     /// Whether all queued batches have to wait for the long ones in flight.
-    pub(super) fn is_paced(&self) -> bool {
+    pub(super) fn awaits_long_batches(&self) -> bool {
         let queue = self.classes.locked();
         queue.short.is_empty()
             && queue
@@ -257,8 +312,11 @@ impl JobQueue {
     /// Applies the rules of admission control, and reports the queue's state.
     pub(super) fn review(&self) {
         let has_leader = self.core.has_leader();
+        let delayed = self.newly_delayed_time();
+        self.admission.note_write_delay(delayed);
         let mut queue = self.classes.locked();
         for class in queue.both() {
+            class.note_stall(delayed);
             if !has_leader {
                 class.excuse_delay();
             }
@@ -278,6 +336,19 @@ impl JobQueue {
         }
         self.admission
             .report_writes(queue.short.status().merge(queue.long.status()));
+    }
+
+    /// How long the leader has delayed writes since the last call.
+    fn newly_delayed_time(&self) -> Duration {
+        let leader = self.core.other_leader().map(|(id, _)| id);
+        let total = self.core.board.delayed_time(leader);
+        let (last_leader, last_total) =
+            std::mem::replace(&mut *self.delayed.locked(), (leader, total));
+        if last_leader == leader {
+            total.saturating_sub(last_total)
+        } else {
+            Duration::ZERO
+        }
     }
 
     /// Finishes or defers each batch of entry `index`.
@@ -400,17 +471,10 @@ impl JobQueue {
                 job.finish(Outcome::Rejected(outcome::overloaded()));
                 continue;
             }
-            let commands = selection.commands + job.group.len();
-            let bytes = selection.bytes + job.group.bytes();
-            let work = selection.work + self.core.machine.estimated_work(&job.group);
-            let is_full =
-                commands > ENTRY_COMMANDS_MAX || bytes > ENTRY_BYTES_MAX || work > ENTRY_WORK;
-            if is_full && !selection.jobs.is_empty() || !admits(&job) {
+            let work = self.core.machine.estimated_work(&job.group);
+            if !admits(&job) || !selection.count_if_it_fits(&job, work) {
                 return queue.put_back(job);
             }
-            selection.commands = commands;
-            selection.bytes = bytes;
-            selection.work = work;
             selection.jobs.push(job);
         }
     }

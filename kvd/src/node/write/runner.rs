@@ -59,7 +59,7 @@ impl ScriptRunner {
             let allowance = Allowance {
                 bytes,
                 setting,
-                reserve: &|bytes| disk.spend(bytes),
+                reserve: &|bytes| disk.spend_on_script(bytes),
                 cancelled: Some(&control.cancelled),
             };
             let rehearsal = Rehearsal {

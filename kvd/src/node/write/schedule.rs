@@ -1,9 +1,9 @@
 //! Decides when the next entry or forwarded request leaves. It is a pure function of the queue, of
-//! what is in flight and of the backlog. `dispatch` gathers those, and acts on the decision.
+//! what is in flight and of the throttle. `dispatch` gathers those, and acts on the decision.
 //!
 //! The queued batches leave together as soon as these rules allow it, in this order:
 //!
-//! 1. Apply has kept up: see [`Backlog`].
+//! 1. They have no [`Obstacle`]. The other rules apply only to the batches that may pass it.
 //! 2. Their windows have room (see `flight`). Usually that means that the previous entry is committed.
 //! 3. Waiting would not add many batches. On a long link, entries overlap, and are spread over the
 //!    round trip. Otherwise an entry lingers for the clients that have just been answered (see
@@ -20,6 +20,7 @@ use super::distance::CommitDelays;
 use super::flight::{FlightShare, Windows};
 use super::pipeline::ScriptTimes;
 use super::{ENTRY_BYTES_MAX, RETRY_AFTER};
+use crate::raft::apply::throttle::DebtSource;
 
 /// No linger for fewer callers, whose batches may come at random times.
 const CALLERS_MIN: usize = 4;
@@ -44,13 +45,12 @@ pub(super) struct Situation {
     pub(super) queue: QueueSummary,
     pub(super) windows: Windows,
     pub(super) delays: CommitDelays,
-    /// `None` on a follower, whose leader paces the batches.
+    /// `None` on a follower, whose leader delays the batches.
     pub(super) leader: Option<LeaderSituation>,
 }
 
 #[derive(Debug, Clone, Copy)]
 pub(super) struct LeaderSituation {
-    pub(super) backlog: Backlog,
     pub(super) is_sole_voter: bool,
     pub(super) callers: RecentCallers,
     /// The linger of the previous decision.
@@ -70,27 +70,25 @@ pub(super) struct QueueSummary {
     pub(super) share: FlightShare,
 }
 
-/// How far apply is behind, on this node or on the majority, as what the next entry must wait for.
+/// Why the leader's queued batches must wait.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Backlog {
-    /// Entries must be this far apart. It is zero unless the majority lags.
-    Spacing(Duration),
+pub(super) enum Obstacle {
+    /// The throttle delays them until then, or the disk has no room for them yet.
+    Delay(Instant, DebtSource),
     /// Only long batches are queued, and earlier ones must be applied first.
     LongBatches,
-    /// The engine must finish a flush.
+    /// Apply is at its hard stop.
     Engine,
 }
 
-impl Backlog {
-    /// `None` if it lets an entry leave now.
-    pub(super) fn wait(self, last_sent: Instant, now: Instant) -> Option<WaitFor> {
-        // A new spacing wakes nothing, and neither does an entry that is lost with the leadership.
+impl Obstacle {
+    pub(super) fn wait(self, now: Instant) -> WaitFor {
+        // A shorter delay wakes nothing, and neither does an entry that is lost with the leadership.
         let next_look = now + RETRY_AFTER;
         match self {
-            Backlog::Spacing(spacing) if last_sent + spacing <= now => None,
-            Backlog::Spacing(spacing) => Some(WaitFor::Time(next_look.min(last_sent + spacing))),
-            Backlog::LongBatches => Some(WaitFor::QueueChange(next_look)),
-            Backlog::Engine => Some(WaitFor::EngineRoom),
+            Obstacle::Delay(end, source) => WaitFor::Delay(end.min(next_look), source),
+            Obstacle::LongBatches => WaitFor::QueueChange(next_look),
+            Obstacle::Engine => WaitFor::EngineRoom,
         }
     }
 }
@@ -108,6 +106,8 @@ pub(super) enum Decision {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum WaitFor {
     Time(Instant),
+    /// The same, but the wait counts as a stall.
+    Delay(Instant, DebtSource),
     /// A slot of a window is freed.
     FreedSlot,
     /// The engine's backlog falls below its limit.
@@ -135,10 +135,6 @@ pub(super) fn decide(situation: &Situation) -> Decision {
         delays,
         leader,
     } = *situation;
-    if let Some(event) = leader.and_then(|leader| leader.backlog.wait(last_sent, now)) {
-        return Decision::Wait(event);
-    }
-
     let spacing = delays.spacing();
     let (window, share) = match (leader, spacing) {
         (None, _) => (windows.forwarded, queue.share),

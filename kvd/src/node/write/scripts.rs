@@ -137,7 +137,7 @@ impl ScriptStage {
     /// the whole log. Unless `permit` has or can get the predecessors for that, it first waits until the
     /// log is applied, and takes nothing if `term` ends meanwhile.
     pub(super) async fn take_jobs(&self, term: u64, permit: &mut AppendPermit) -> (Vec<Job>, bool) {
-        let mut jobs = self.queue.take_for_entry();
+        let mut jobs = self.queue.take_for_entry(permit.eligible);
         // They have arrived after the permit was chosen.
         let exceeds_permit = |job: &Job| permit.share < FlightShare::in_entry(job);
         if permit.share < FlightShare::Usual && jobs.iter().any(exceeds_permit) {
@@ -160,7 +160,7 @@ impl ScriptStage {
                 _ = leadership.wait_for(|now| *now != Leadership::Mine { term }) => return (Vec::new(), false),
                 _ = progress.wait_for(|progress| progress.index >= last) => {}
             }
-            jobs = self.queue.take_for_entry();
+            jobs = self.queue.take_for_entry(permit.eligible);
         }
         // A reset acts at the start of its entry, so it must not be among batches that may be deferred.
         if let Some(reset) = jobs.iter().position(|job| resets_time(&job.group)) {

@@ -10,23 +10,25 @@
 //! | --- | --- | --- |
 //! | `scripts` replaces the scripts of the leader's next entry by their results | `Rehearsal` | the proposer chooses |
 //! | `entries` executes committed entries | `Executor` | the apply worker |
-//! | `checkpoints` flushes and syncs, and slows applying if it lags | `Flusher` | the flusher |
+//! | `checkpoints` flushes and syncs | `Flusher` | the flusher |
+//! | `throttle` turns debts into the delay of writes | `WriteThrottle` | its callers' |
 //!
 //! `state_machine` starts the workers, and hands them the `jobs` of Raft and the node. They publish
 //! their `progress`. Every write to the engine carries its `position` in the log.
 
+mod apply_time;
 pub(crate) mod checkpoints;
 pub(crate) mod costs;
 pub(crate) mod entries;
 pub(crate) mod fetch;
 mod jobs;
-mod pace;
 pub mod position;
 mod progress;
 pub(crate) mod scripts;
 pub mod state_machine;
 #[cfg(test)]
 pub(super) mod suite_tests;
+pub(crate) mod throttle;
 
 pub use self::checkpoints::replay;
 pub use self::entries::executor;

@@ -17,21 +17,22 @@ use kvd_core::storage::{Caps, Store};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
+use super::apply_time::ApplyTime;
+pub(crate) use super::checkpoints::backlog::BacklogLimit;
 use super::checkpoints::flusher::Flusher;
 pub use super::checkpoints::recovery::recover;
-pub(crate) use super::checkpoints::schedule::BacklogLimit;
 use super::costs::BatchCosts;
 use super::entries::deferral;
 use super::entries::digests::Digests;
 use super::entries::executor::Executor;
 use super::fetch::Fetcher;
 use super::jobs::{ApplyJob, SnapshotJob, run, spool};
-use super::pace::Pace;
 use super::position::Position;
 pub(crate) use super::progress::ApplyProgress;
 use super::progress::WorkerState;
 pub use super::progress::{ApplyProgress as Progress, Observer};
 use super::scripts::precomputed::Precomputed;
+use super::throttle::{APPLY_DEBT_TARGET, Debt, DebtSource};
 use crate::env::{self, BoxFuture, Env, Watched as _, Worker, Workers};
 use crate::metrics::command_times::CommandTimes;
 use crate::metrics::status::ColdReplay;
@@ -69,7 +70,7 @@ struct Inner {
     precomputed: Arc<Precomputed>,
     /// Small batches may be applied on Raft's thread.
     in_place: AtomicBool,
-    pace: Mutex<Pace>,
+    apply_time: Mutex<ApplyTime>,
     /// The state has been made durable since Raft last asked for a snapshot.
     durable_since_snapshot: AtomicBool,
     /// Raft has stopped, and the engine is released.
@@ -168,7 +169,7 @@ impl StateMachine {
                 shared,
                 precomputed,
                 in_place: AtomicBool::new(false),
-                pace: Mutex::default(),
+                apply_time: Mutex::default(),
                 durable_since_snapshot: AtomicBool::new(false),
                 closed: AtomicBool::new(false),
             }),
@@ -290,13 +291,6 @@ impl StateMachine {
         Ok(position)
     }
 
-    /// Checkpoints a durable engine. A backlog of more than `keys_max` keys stays unflushed.
-    pub(crate) async fn make_durable_at_most(&self, keys_max: usize) -> io::Result<Position> {
-        let position = self.inner.flusher.sync_at_most(keys_max).await?;
-        self.offer_durable_as_snapshot();
-        Ok(position)
-    }
-
     /// Lets Raft's next snapshot be the durable state as it is, without another checkpoint.
     pub(crate) fn offer_durable_as_snapshot(&self) {
         if self.durable().is_some() {
@@ -325,7 +319,7 @@ impl StateMachine {
 
     /// Flushes everything and runs one sweep step; returns whether more is left to sweep.
     pub async fn store_all(&self) -> bool {
-        self.inner.flusher.store_at_most(usize::MAX).await
+        self.inner.flusher.flush().await.unwrap_or(false)
     }
 
     /// Whether one entry has kept the apply worker busy for long, but less than `limit`, or is still
@@ -423,10 +417,21 @@ impl StateMachine {
     /// The replay after a crash now. It includes the committed entries that are not applied yet.
     pub(crate) fn cold_replay(&self, engine_bytes: u64) -> Option<ColdReplay> {
         let mut replay = self.flusher().cold_replay(engine_bytes)?;
-        let committed = self.inner.log.committed().map_or(0, |id| id.index);
-        let waiting = committed.saturating_sub(self.progress().current().index);
-        replay.estimate_ms += self.inner.pace.locked().time_of(waiting).as_millis() as u64;
+        let waiting = self.unapplied_entries();
+        replay.estimate_ms += self.inner.apply_time.locked().time_of(waiting).as_millis() as u64;
         Some(replay)
+    }
+
+    /// `None` unless the committed entries will take long to apply.
+    pub(crate) fn apply_debt(&self) -> Option<Debt> {
+        let entry_time = self.inner.apply_time.locked().time_of(1);
+        let debt = Debt::of_apply(DebtSource::Apply, self.unapplied_entries(), entry_time);
+        (debt.time > APPLY_DEBT_TARGET).then_some(debt)
+    }
+
+    fn unapplied_entries(&self) -> u64 {
+        let committed = self.inner.log.committed().map_or(0, |id| id.index);
+        committed.saturating_sub(self.progress().current().index)
     }
 
     /// Whether apply may wait for the checkpoint of one large command, which is not overdue yet.
@@ -440,7 +445,7 @@ impl StateMachine {
 
     /// When the batch that is being applied began, with its waits for the log and the engine.
     pub(crate) fn applying_since(&self) -> Option<Instant> {
-        self.inner.pace.locked().running_since
+        self.inner.apply_time.locked().running_since
     }
 }
 

@@ -28,6 +28,7 @@ use super::removal::{PurgedFile, Remover};
 use super::writer::{FlushStep, Writer};
 use crate::raft::codec::Payload;
 use crate::raft::large::LARGE_ENTRY_BYTES;
+use crate::raft::slow_delete::DeletedSpace;
 use crate::raft::types::{LogId, Proposal, Vote};
 
 /// Only whole chunks can be removed, so they are small relative to the log's size limit. Each costs
@@ -56,7 +57,7 @@ pub struct FileJournal {
     /// Their offset in the log, unless there are none.
     pending_start: u64,
     /// Chunks to delete once their purge record is durable.
-    removable: Vec<Arc<ChunkFile>>,
+    removable: Vec<(Arc<ChunkFile>, DeletedSpace)>,
     flusher: Flusher,
     writer: Arc<Writer>,
     remover: Remover,
@@ -241,9 +242,10 @@ impl FileJournal {
         Box::new(move || {
             writer.flush(steps, records)?;
             if !removable.is_empty() {
-                let purged = removable.into_iter().map(|file| PurgedFile {
+                let purged = removable.into_iter().map(|(file, space)| PurgedFile {
                     path: file.path.clone(),
                     file: file.handle().clone(),
+                    space,
                 });
                 removals.add(purged.collect());
             }
@@ -257,7 +259,8 @@ impl FileJournal {
         while purged.is_some()
             && let Some(chunk) = self.closed.pop_front_if(|chunk| chunk.last <= purged)
         {
-            self.removable.push(chunk.file);
+            let space = DeletedSpace::new(chunk.end - chunk.start);
+            self.removable.push((chunk.file, space));
         }
     }
 

@@ -11,8 +11,9 @@ use std::time::Duration;
 
 use kvd_core::lock::Locked as _;
 
+use crate::env::disk_share;
 use crate::fs::sync_dir;
-use crate::raft::slow_delete::shrink;
+use crate::raft::slow_delete::{DeletedSpace, shrink};
 
 /// The pause after each step, which leaves the disk to other I/O.
 const PAUSE: Duration = Duration::from_millis(20);
@@ -21,6 +22,7 @@ const PAUSE: Duration = Duration::from_millis(20);
 pub(super) struct PurgedFile {
     pub(super) path: PathBuf,
     pub(super) file: Arc<File>,
+    pub(super) space: DeletedSpace,
 }
 
 /// The queue of files to remove; cheap to clone.
@@ -70,9 +72,13 @@ impl Removals {
         self.0.changed.notify_all();
     }
 
-    /// Pauses to leave the disk free for other I/O, unless stopping.
+    /// Pauses to leave the disk free for other I/O, unless the node stops, writes wait, or the next
+    /// purge has come.
     fn pause(&self) {
-        let goes_on = |table: &mut Table| !table.ended;
+        if disk_share::is_stalled() {
+            return;
+        }
+        let goes_on = |table: &mut Table| !table.ended && table.files.is_empty();
         let waited = self
             .0
             .changed
@@ -100,11 +106,12 @@ impl Removals {
             fs::remove_file(path)?;
             path.parent().map_or(Ok(()), sync_dir)?;
         }
-        for PurgedFile { file, .. } in files {
+        for PurgedFile { file, space, .. } in files {
             // A file with another hard link is still in use as a copy.
             if file.metadata()?.nlink() == 0 {
                 shrink(&file, || self.pause())?;
             }
+            drop(space);
         }
         Ok(())
     }
@@ -155,6 +162,7 @@ mod tests {
         PurgedFile {
             path,
             file: Arc::new(file),
+            space: DeletedSpace::new(bytes),
         }
     }
 

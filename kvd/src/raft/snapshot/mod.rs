@@ -69,6 +69,10 @@ impl SnapshotDir {
         })
     }
 
+    pub(crate) fn path(&self) -> &Path {
+        &self.path
+    }
+
     /// The complete files, oldest first, with the indices they end at.
     ///
     /// # Errors

@@ -12,7 +12,7 @@ use kvd_core::command::session::unsupported::save_refusal;
 use kvd_core::lock::Locked as _;
 use kvd_core::resp::Reply;
 use tokio::sync::{Notify, oneshot};
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, timeout};
 
 use self::directory::{BackupDir, BackupFile};
 use self::dumps::Dumps;
@@ -21,7 +21,7 @@ use super::clients::Clients;
 use super::host::Host;
 use super::reads::local::count_keys;
 use super::settings::LiveSettings;
-use crate::env::{self, Env, Lane};
+use crate::env::{self, Env, Lane, next_poll};
 use crate::metrics::Metrics;
 use crate::raft::NodeId;
 
@@ -213,7 +213,7 @@ impl Backups {
                     self.start_backup();
                 }
             }
-            sleep(POLL).await;
+            next_poll(POLL).await;
         }
     }
 
@@ -227,7 +227,7 @@ impl Backups {
             }
             was_stalled = stall.is_some();
             self.report(&self.history.locked());
-            sleep(POLL).await;
+            next_poll(POLL).await;
         }
     }
 
@@ -383,7 +383,7 @@ mod tests {
     async fn a_backup_that_outlasts_its_interval_is_a_problem() {
         let (mut backups, hour) = (BackupHistory::default(), Duration::from_secs(3600));
         backups.running_since = Some(Instant::now());
-        sleep(hour).await;
+        tokio::time::sleep(hour).await;
         assert_eq!(backups.problem(Some(2 * hour)), None);
         let problem = backups.problem(Some(hour / 2));
         assert_eq!(problem.unwrap(), "a backup has been running for 3600 s");

@@ -22,11 +22,11 @@ use kvd_core::lock::Locked as _;
 use kvd_core::resp::{OutputBuffer, Protocol, Reply, refusal};
 use kvd_core::search::cursor::{CursorSink, Paging};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 
 use self::rows::StoredRows;
 use super::session::Session;
-use crate::env;
+use crate::env::{self, next_poll};
 use crate::node::{ReplySpool, SpooledPiece};
 
 const USER_CURSORS_MAX: usize = 1024;
@@ -223,7 +223,7 @@ impl Cursors {
     /// Frees the space of expired cursors, for ever.
     pub(super) async fn expire(self: Arc<Self>) {
         loop {
-            sleep(EXPIRY_INTERVAL).await;
+            next_poll(EXPIRY_INTERVAL).await;
             self.open.locked().retain(|_, cursor| !cursor.has_expired());
             self.places
                 .locked()

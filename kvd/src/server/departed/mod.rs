@@ -445,6 +445,8 @@ impl DepartedClients {
         if !without_leader.is_zero() || self.clients.pause.holds(true) {
             state.backlog.excuse_delay();
         }
+        let stall = self.admission.take_held_writes_stall();
+        state.backlog.note_stall(stall);
         state.backlog.review();
         for (place, write) in std::mem::take(&mut state.held) {
             match error_of(&write) {

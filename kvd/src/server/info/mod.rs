@@ -25,6 +25,7 @@ use super::cluster;
 use super::host::InfoSection;
 use super::reads::local::{count_keys, read_locally};
 use super::shared::Shared;
+use crate::env::next_poll;
 use crate::metrics::LOG_LINES_DROPPED;
 use crate::metrics::status::Gauges;
 use crate::node::{Role, Status};
@@ -370,6 +371,6 @@ pub(super) async fn sample_gauges(shared: Arc<Shared>) {
             last_backup_ms: shared.operations.backups.last_time_ms(),
         };
         *shared.stats.metrics.gauges.locked() = gauges;
-        tokio::time::sleep(SAMPLE_INTERVAL).await;
+        next_poll(SAMPLE_INTERVAL).await;
     }
 }

@@ -26,6 +26,7 @@ use super::cluster::for_transport;
 use super::cut_off::CutOff;
 use super::host::{Host, MemberPort};
 use super::settings::LiveSettings;
+use crate::env::next_poll;
 use crate::node::{MemberStatus, Status};
 use crate::push::Topics;
 use crate::raft::NodeId;
@@ -119,11 +120,12 @@ impl Sentinel {
     pub(super) async fn watch_leader(self: Arc<Self>) {
         let mut known = None;
         loop {
-            let leader = self.host.status().leader;
+            let status = self.host.status();
+            let leader = status.leader;
             if std::mem::replace(&mut known, leader) != leader || leader.is_none() {
                 self.announce_changes(None);
             }
-            sleep(POLL).await;
+            next_poll(status.poll_interval(POLL)).await;
         }
     }
 
@@ -133,7 +135,7 @@ impl Sentinel {
             if let Some(absent) = self.host.absent_members().await {
                 self.announce_changes(Some(absent));
             }
-            sleep(self.settings.get().election_timeout).await;
+            next_poll(self.settings.get().election_timeout).await;
         }
     }
 

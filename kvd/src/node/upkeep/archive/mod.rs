@@ -4,7 +4,6 @@
 //! Only applied entries are copied. They are the same on every member, so a deposed leader can add
 //! nothing but duplicates. A rolled-back or copied cluster has other entries, and a folder of its own.
 
-mod backlog;
 mod bases;
 mod claim;
 mod log;
@@ -23,7 +22,6 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, timeout};
 
-pub(super) use self::backlog::Backlog;
 use super::export::Exporter;
 use crate::archive::{Folder, InnerHashes, Location, Store};
 use crate::config::ArchiveSettings;

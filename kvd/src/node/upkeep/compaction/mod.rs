@@ -9,23 +9,29 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use derive_new::new;
-use kvd_core::keyspace::{Failure, estimate_live_bytes, measure_live_bytes};
+use kvd_core::keyspace::{
+    Failure, estimate_deleted_bytes, estimate_live_bytes, measure_live_bytes,
+};
+use kvd_core::lock::Locked as _;
 use kvd_core::resp::Reply;
 use kvd_core::storage::{Caps, Read};
 use tokio::sync::{Mutex, Notify, oneshot};
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, sleep};
 
-use self::policy::{DEAD_BYTES_MIN, Policy, space_needed};
+use self::policy::Policy;
 use super::turns::Turns;
 use crate::env;
 use crate::node::core::{Core, Leadership};
+use crate::node::disk::{DEAD_BYTES_MIN, space_for_copy};
 use crate::node::messages::Chore;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// A node is quiet after this long with fewer changes per check than [`BUSY_CHANGES`].
+/// The interval while writes wait for room.
+const URGENT_INTERVAL: Duration = Duration::from_millis(50);
+
+/// A node is quiet once it has not been busy for this long.
 const QUIET_AFTER: Duration = Duration::from_secs(20);
-const BUSY_CHANGES: u64 = 2000;
 
 /// The pause after a full scan that found too little dead space, and after a compaction, in
 /// multiples of their duration.
@@ -55,6 +61,37 @@ pub(in crate::node) struct Compactor {
     /// The latest estimate or measurement.
     #[new(default)]
     pub(in crate::node) live_bytes: AtomicU64,
+    /// The number of flushed changes, and how much of the live data the changes after those delete.
+    #[new(default)]
+    deleted: std::sync::Mutex<(u64, u64)>,
+}
+
+/// The pause after an attempt to compact.
+struct Rest {
+    until: Instant,
+    /// The live data at its start, by the estimate and by a full scan.
+    live_bytes: u64,
+    measured_bytes: u64,
+}
+
+impl Rest {
+    fn none() -> Self {
+        Rest::new(Duration::ZERO, 0)
+    }
+
+    fn new(time: Duration, measured_bytes: u64) -> Self {
+        Rest {
+            until: Instant::now() + time,
+            live_bytes: 0,
+            measured_bytes,
+        }
+    }
+
+    /// It ends early when the live data has fallen to half.
+    fn is_over(&self, live_bytes: u64) -> bool {
+        Instant::now() >= self.until
+            || self.live_bytes >= DEAD_BYTES_MIN && live_bytes < self.live_bytes / 2
+    }
 }
 
 impl Compactor {
@@ -69,52 +106,91 @@ impl Compactor {
             .unwrap_or_else(|_| Reply::error(format!("ERR {STOPPING}")))
     }
 
+    /// About how much of the engine's data the unflushed changes delete.
+    pub(in crate::node) fn deleted_bytes(&self) -> u64 {
+        let (flushed, bytes) = *self.deleted.locked();
+        let is_current = flushed == self.core.machine.store().stored_changes();
+        if is_current { bytes } else { 0 }
+    }
+
     /// Sweeps after FLUSHALL, and compacts on request or, if `automatic`, when it is due.
     pub(in crate::node) async fn run(self: Arc<Self>, automatic: bool) {
         let mut policy = Policy::default();
-        let (mut changes, mut busy_at) = (0, Instant::now());
-        // A pause ends early when the live size falls to half of what it was.
-        let (mut rest_until, mut live_at_rest) = (Instant::now(), 0);
+        let mut rest = Rest::none();
+        let is_automatic = automatic && self.can_compact();
+        // A write that lacks room waits for the first estimate.
+        self.core.disk.set_compacted_size(is_automatic.then_some(0));
         for round in 0.. {
-            drop(timeout(CHECK_INTERVAL, self.requested.notified()).await);
+            self.next_round().await;
             self.serve_compaction_requests(&mut policy).await;
             self.core.machine.sweep().await;
-            let before = std::mem::replace(&mut changes, self.core.machine.store().changes());
-            if changes - before >= BUSY_CHANGES {
-                busy_at = Instant::now();
-            }
-            let Ok(estimate) = self
-                .live_bytes(move |read| estimate_live_bytes(read, round))
-                .await
-            else {
+            let Ok(estimate) = self.estimate(round).await else {
+                self.core.disk.set_compacted_size(None);
                 continue;
             };
             policy.observe(estimate);
-            let quiet = busy_at.elapsed() >= QUIET_AFTER;
-            let halved = live_at_rest >= DEAD_BYTES_MIN && estimate < live_at_rest / 2;
-            let rested = Instant::now() >= rest_until || halved;
-            if automatic
-                && rested
-                && self.can_compact()
-                && policy.is_due(&self.core.disk.budget(), estimate, quiet)
-            {
-                let rest = self.compact_if_confirmed(&mut policy, quiet).await;
-                (rest_until, live_at_rest) = (Instant::now() + rest, estimate);
+            let is_rested = rest.is_over(estimate);
+            // Writes wait for a compaction instead of being refused, so its rest must not hold them up.
+            let is_ready = is_automatic && (is_rested || policy.is_promising());
+            let live = if is_rested {
+                estimate
+            } else {
+                estimate.max(rest.measured_bytes)
+            };
+            let compacted_size = is_ready.then(|| policy.compacted_size(live));
+            self.core.disk.set_compacted_size(compacted_size);
+            let may_begin = is_ready && (is_rested || self.core.disk.is_awaited());
+            let is_quiet = self.core.machine.flusher().backlog().busy_at.elapsed() >= QUIET_AFTER;
+            if may_begin && policy.is_due(&self.core.disk.budget(), live, is_quiet) {
+                rest = self.compact_if_confirmed(&mut policy, is_quiet).await;
+                rest.live_bytes = estimate;
             }
         }
     }
 
-    /// Checks an estimate by a full scan before acting on it; returns the pause that should follow.
-    async fn compact_if_confirmed(&self, policy: &mut Policy, quiet: bool) -> Duration {
+    async fn next_round(&self) {
+        let awaited = async {
+            self.core.disk.until_awaited().await;
+            sleep(URGENT_INTERVAL).await;
+        };
+        tokio::select! {
+            biased;
+            () = self.requested.notified() => {}
+            () = env::next_poll(CHECK_INTERVAL) => {}
+            () = awaited => {}
+        }
+    }
+
+    /// Estimates the engine's live data, and what the unflushed changes delete of it.
+    async fn estimate(&self, seed: u64) -> Result<u64, String> {
+        let store = self.core.machine.store().clone();
+        let flushed = store.stored_changes();
+        let live = self
+            .live_bytes(move |read| estimate_live_bytes(read, seed))
+            .await?;
+        if live >= DEAD_BYTES_MIN && store.changes() > flushed {
+            let estimate = move || {
+                let state = store.read().ok()?;
+                estimate_deleted_bytes(&**store.engine(), live, &state).ok()
+            };
+            let deleted = env::blocking(&*self.core.env.workers, estimate).await;
+            *self.deleted.locked() = (flushed, deleted.flatten().unwrap_or(0));
+        }
+        Ok(live)
+    }
+
+    /// Checks an estimate by a full scan before acting on it.
+    async fn compact_if_confirmed(&self, policy: &mut Policy, quiet: bool) -> Rest {
         // A FLUSHALL may have reached the engine since the last sweep.
         self.core.machine.sweep().await;
         let started = Instant::now();
-        if let Ok(live) = self.live_bytes(measure_live_bytes).await
-            && policy.is_due(&self.core.disk.budget(), live, quiet)
-        {
-            return self.compact_in_turn(policy, live).await.1;
+        let Ok(live) = self.live_bytes(measure_live_bytes).await else {
+            return Rest::new(started.elapsed() * SCAN_REST_FACTOR, u64::MAX);
+        };
+        if policy.is_due(&self.core.disk.budget(), live, quiet) {
+            return Rest::new(self.compact_in_turn(policy, live).await.1, live);
         }
-        started.elapsed() * SCAN_REST_FACTOR
+        Rest::new(started.elapsed() * SCAN_REST_FACTOR, live)
     }
 
     async fn serve_compaction_requests(&self, policy: &mut Policy) {
@@ -160,9 +236,13 @@ impl Compactor {
         }
         self.core.measure_disk().await;
         let (before, started) = (self.core.disk.budget().engine, Instant::now());
-        let result = self
-            .compact_now(policy.compacted_size(live).min(before))
-            .await;
+        // On a disk, a copy that does not fit is abandoned.
+        let copy_bytes = if self.core.disk.is_in_memory {
+            policy.copy_bytes_max(live, before)
+        } else {
+            policy.compacted_size(live).min(before)
+        };
+        let result = self.compact_now(copy_bytes).await;
         let (after, took) = (self.core.disk.budget().engine, started.elapsed());
         match &result {
             Ok(()) => tracing::info!(before, after, ?took, "compaction finished"),
@@ -181,7 +261,7 @@ impl Compactor {
     }
 
     async fn compact_now(&self, copy_bytes: u64) -> Result<(), String> {
-        let (free, needed) = (self.core.disk.budget().free, space_needed(copy_bytes));
+        let (free, needed) = (self.core.disk.budget().free, space_for_copy(copy_bytes));
         if free < needed {
             return Err(format!(
                 "a copy of the live data needs {needed} bytes and {free} are free; delete keys or \
@@ -192,8 +272,8 @@ impl Compactor {
         self.running.store(true, Ordering::Relaxed);
         self.core.disk.set_compacting(Some(copy_bytes));
         let result = self.core.machine.compact().await;
-        self.core.measure_disk().await;
         self.core.disk.set_compacting(None);
+        self.core.measure_disk().await;
         self.running.store(false, Ordering::Relaxed);
         result.map_err(|error| error.to_string())?;
         self.completed.fetch_add(1, Ordering::Relaxed);

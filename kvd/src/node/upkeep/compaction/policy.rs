@@ -2,14 +2,14 @@
 
 use std::time::Duration;
 
-use crate::node::disk::Budget;
-
-/// Less dead space than this is ignored.
-pub(super) const DEAD_BYTES_MIN: u64 = 4 << 20;
+use crate::node::disk::{Budget, DEAD_BYTES_MIN, is_worth_compacting, space_for_copy};
 
 /// Bounds on the size of a compacted engine per live byte; the first holds until it is measured.
 const AMPLIFICATION_MIN: f64 = 1.1;
 const AMPLIFICATION_MAX: f64 = 8.0;
+
+/// An engine that rounds values up to a power of two takes up to this much for each live byte.
+const UNMEASURED_AMPLIFICATION_MAX: u64 = 2;
 
 /// Under heavy writes an engine works in up to this many times its compacted size, and would grow
 /// back to that right after a compaction.
@@ -42,6 +42,15 @@ impl Policy {
                 .clamp(AMPLIFICATION_MIN, AMPLIFICATION_MAX)) as u64
     }
 
+    /// The most that a copy of an `engine` of this size is likely to take.
+    pub(super) fn copy_bytes_max(&self, live: u64, engine: u64) -> u64 {
+        if self.amplification == 0.0 {
+            return (UNMEASURED_AMPLIFICATION_MAX * live).min(engine);
+        }
+        let copy = self.compacted_size(live).min(engine);
+        copy + copy / 4
+    }
+
     /// Whether to compact now. `quiet` means that there have been few writes lately.
     pub(super) fn is_due(&self, disk: &Budget, live: u64, quiet: bool) -> bool {
         let copy = self.compacted_size(live).min(disk.engine);
@@ -51,16 +60,16 @@ impl Policy {
             false => copy,
         };
         let dead = disk.engine - kept;
-        if dead < DEAD_BYTES_MIN || disk.free < space_needed(copy) {
+        if dead < DEAD_BYTES_MIN || disk.free < space_for_copy(copy) {
             return false;
         }
         if disk.is_low() {
-            return dead > disk.engine / 5;
+            return is_worth_compacting(disk.engine, kept);
         }
         let shrunk = live < self.live_peak / 3 * 2;
         let oversized = disk.engine > (WORKING_SET_FACTOR * copy).max(WORKING_SET_MIN);
-        // Writes are being accepted, and the copy must not change that.
-        let fits = disk.free.saturating_sub(disk.floor) >= copy + copy / 4;
+        // Writes are being accepted, and the copy should not make them wait.
+        let fits = disk.free.saturating_sub(disk.floor) >= self.copy_bytes_max(live, disk.engine);
         dead > kept && fits && (shrunk || quiet || oversized)
     }
 
@@ -69,6 +78,11 @@ impl Policy {
         if live >= DEAD_BYTES_MIN {
             self.amplification = after as f64 / live as f64;
         }
+    }
+
+    /// Whether the last compaction has freed space, or there was none.
+    pub(super) fn is_promising(&self) -> bool {
+        self.backoff <= REST_MIN
     }
 
     /// Records a compaction, also a failed one, and returns the pause before the next.
@@ -80,11 +94,6 @@ impl Policy {
         };
         self.backoff
     }
-}
-
-/// The free space needed for a copy of this size, with a margin for the log.
-pub(super) fn space_needed(copy: u64) -> u64 {
-    copy + copy.clamp(1 << 20, 8 << 20)
 }
 
 #[cfg(test)]
@@ -121,6 +130,9 @@ mod tests {
     fn the_copy_must_fit() {
         assert!(!Policy::default().is_due(&disk(400, 20), 50 * MIB, true));
         assert!(Policy::default().is_due(&disk(400, 20), 5 * MIB, false));
+        // The first copy may be twice as large as the data.
+        assert!(!Policy::default().is_due(&disk(800, 340), 200 * MIB, true));
+        assert!(Policy::default().is_due(&disk(800, 420), 200 * MIB, true));
     }
 
     #[test]

@@ -92,6 +92,9 @@ impl Indexer {
                 }
             }
             sleep(pause).await;
+            if !self.core.machine.has_indexes() {
+                self.core.until_active().await;
+            }
         }
     }
 

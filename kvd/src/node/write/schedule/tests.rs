@@ -28,7 +28,6 @@ fn on_leader() -> Situation {
         windows: Windows::default(),
         delays: CommitDelays::default(),
         leader: Some(LeaderSituation {
-            backlog: Backlog::Spacing(Duration::ZERO),
             is_sole_voter: false,
             callers: Callers::default().recent(1),
             linger: None,
@@ -111,23 +110,22 @@ fn overlapping_entries_are_spread_over_the_round_trip_unless_they_are_full() {
 }
 
 #[test]
-fn nothing_leaves_while_apply_is_behind() {
-    let mut situation = on_leader();
+fn an_obstacle_is_looked_at_again_soon() {
+    let situation = on_leader();
     let next_look = situation.now + RETRY_AFTER;
-    for (backlog, event) in [
-        (Backlog::Engine, WaitFor::EngineRoom),
-        (Backlog::LongBatches, WaitFor::QueueChange(next_look)),
-        (Backlog::Spacing(2000 * MS), WaitFor::Time(next_look)),
+    let soon = situation.now + 3 * MS;
+    let source = DebtSource::Majority;
+    for (obstacle, event) in [
+        (Obstacle::Engine, WaitFor::EngineRoom),
+        (Obstacle::LongBatches, WaitFor::QueueChange(next_look)),
+        (Obstacle::Delay(soon, source), WaitFor::Delay(soon, source)),
         (
-            Backlog::Spacing(3 * MS),
-            WaitFor::Time(situation.last_sent + 3 * MS),
+            Obstacle::Delay(soon + 2000 * MS, source),
+            WaitFor::Delay(next_look, source),
         ),
     ] {
-        leader_of(&mut situation).backlog = backlog;
-        assert_eq!(decide(&situation), Decision::Wait(event));
+        assert_eq!(obstacle.wait(situation.now), event);
     }
-    leader_of(&mut situation).backlog = Backlog::Spacing(MS);
-    assert_eq!(decide(&situation), Decision::Send(FlightShare::Usual));
 }
 
 #[test]

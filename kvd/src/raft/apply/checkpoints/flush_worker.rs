@@ -1,20 +1,19 @@
 //! The flusher's worker, which runs one job at a time on the engine.
 
 use std::io;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Duration;
+use std::sync::{Arc, Mutex};
 
 use kvd_core::crash_point;
 use kvd_core::keyspace::{Failure, Sweeper};
+use kvd_core::lock::Locked as _;
 use kvd_core::storage::{self, Caps, ErrorKind, Store};
 use tokio::sync::{oneshot, watch};
 use tokio::time::Instant;
 
+use super::backlog::Backlog;
+use super::engine_speed::EngineSpeed;
 use super::properties::LastProperties;
-use super::schedule::CheckpointSchedule;
-use super::throttle::Throttle;
-use super::write_queue::WriteQueue;
 use crate::exit_code;
 use crate::raft::apply::position::Position;
 use crate::raft::apply::progress::{Observer, WorkerState};
@@ -27,17 +26,19 @@ use crate::raft::types::LogId;
 const SWEEP_STEPS: usize = 16;
 
 pub(super) enum FlushJob {
-    /// A checkpoint if one is due, or else the queued short writes.
-    WriteDue,
+    /// A checkpoint, if the backlog is still at one of its limits.
+    MakeRoom,
+    ShortWrites {
+        done: oneshot::Sender<()>,
+    },
+    /// Flushes everything, and runs one sweep step.
     Flush {
-        keys_max: usize,
         done: oneshot::Sender<bool>,
     },
     Sweep {
         done: oneshot::Sender<bool>,
     },
     Merge {
-        all: bool,
         done: oneshot::Sender<bool>,
     },
     Compact {
@@ -46,14 +47,10 @@ pub(super) enum FlushJob {
     Sync {
         done: oneshot::Sender<io::Result<Position>>,
     },
-    SyncSmall {
-        keys_max: usize,
-        done: oneshot::Sender<io::Result<Position>>,
-    },
     Install {
         spool: Spool,
         own: Option<LogId>,
-        done: oneshot::Sender<io::Result<bool>>,
+        done: oneshot::Sender<bool>,
     },
     Close {
         done: oneshot::Sender<io::Result<()>>,
@@ -63,25 +60,18 @@ pub(super) enum FlushJob {
 /// Notified when the backlog shrinks; true once the flusher has stopped.
 pub(super) type Room = watch::Sender<bool>;
 
-/// The unflushed changes when a flush begins.
-#[derive(Clone, Copy)]
-struct Backlog {
-    last_memtable: u64,
-    keys: usize,
-    /// The total replay work up to its end.
-    work: Duration,
-}
+/// The worker has ended. If that is for a failure, the node has been told.
+pub(super) struct Stopped;
 
 pub(super) struct FlushWorker {
     pub(super) store: Arc<Store>,
     pub(super) shared: Arc<WorkerState>,
     pub(super) log: LogStore,
     pub(super) observer: Arc<dyn Observer>,
-    pub(super) throttle: Arc<Throttle>,
-    pub(super) write_queue: Arc<WriteQueue>,
+    pub(super) speed: Arc<Mutex<EngineSpeed>>,
     pub(super) properties: Arc<LastProperties>,
     pub(super) room: Room,
-    pub(super) checkpoints: Arc<CheckpointSchedule>,
+    pub(super) backlog: Arc<Backlog>,
     pub(super) checkpointing: Arc<AtomicBool>,
     pub(super) sweeper: Sweeper,
 }
@@ -95,121 +85,120 @@ fn exit_code_of(error: &storage::Error) -> i32 {
 }
 
 impl FlushWorker {
-    /// Runs one job. Returns `false` to stop the worker.
-    pub(super) fn run(&mut self, job: FlushJob) -> bool {
+    /// Runs one job. A job that fails is dropped, so its caller learns that the flusher has stopped.
+    pub(super) fn run(&mut self, job: FlushJob) -> Result<(), Stopped> {
+        self.speed.locked().job_began(Instant::now());
         match job {
-            FlushJob::WriteDue if self.checkpoints.is_due() => {
-                self.checkpoint(self.backlog(), None)
+            FlushJob::MakeRoom => {
+                self.make_room()?;
+                self.end_job();
             }
-            FlushJob::WriteDue => self.write_queued(),
-            FlushJob::Flush { keys_max, done } => {
-                let backlog = self.small_backlog(keys_max);
-                match backlog.map_or(Ok(()), |backlog| self.flush(backlog)) {
-                    Ok(()) => self.sweep(1, done),
-                    Err(error) => self.engine_failed(&error),
-                }
+            FlushJob::ShortWrites { done } => {
+                self.write_queued()?;
+                self.reply(done, ());
             }
-            FlushJob::Sweep { done } => self.sweep(SWEEP_STEPS, done),
-            FlushJob::Merge { all, done } => match self.store.merge_deltas(all) {
-                Ok(merged) => {
-                    let _ = done.send(merged);
-                    true
-                }
-                Err(error) => self.engine_failed(&error),
-            },
-            FlushJob::Compact { done } => self.compact(done),
-            FlushJob::Sync { done } => self.checkpoint(self.backlog(), Some(done)),
-            FlushJob::SyncSmall { keys_max, done } => match self.small_backlog(keys_max) {
-                Some(backlog) => self.checkpoint(backlog, Some(done)),
-                None => self.sync(Some(done)),
-            },
-            FlushJob::Install { spool, own, done } => self.install(&spool, own, done),
-            FlushJob::Close { done } => self.close(done),
+            FlushJob::Flush { done } => {
+                let has_more = self.flush_and_sweep()?;
+                self.reply(done, has_more);
+            }
+            FlushJob::Sweep { done } => {
+                let has_more = self.sweep(SWEEP_STEPS)?;
+                self.reply(done, has_more);
+            }
+            FlushJob::Merge { done } => self.reply(done, self.merge()?),
+            FlushJob::Compact { done } => self.reply(done, self.compact()?),
+            FlushJob::Sync { done } => {
+                let position = self.checkpoint()?;
+                self.reply(done, position);
+            }
+            FlushJob::Install { spool, own, done } => {
+                let is_installed = self.install(&spool, own)?;
+                self.reply(done, is_installed);
+            }
+            FlushJob::Close { done } => {
+                drop(done.send(self.close()));
+                return Err(Stopped);
+            }
         }
+        Ok(())
     }
 
-    fn install(
-        &mut self,
-        spool: &Spool,
-        own: Option<LogId>,
-        done: oneshot::Sender<io::Result<bool>>,
-    ) -> bool {
+    fn end_job(&self) {
+        self.backlog.count_deltas();
+        self.speed.locked().job_ended(Instant::now());
+    }
+
+    /// Ends the job first, so that its caller sees the state after it.
+    fn reply<T>(&self, done: oneshot::Sender<T>, result: T) {
+        self.end_job();
+        // The receiver may be gone.
+        drop(done.send(result));
+    }
+
+    fn install(&mut self, spool: &Spool, own: Option<LogId>) -> Result<bool, Stopped> {
         crash_point!("install_before");
-        match snapshot::install_beyond(own, &spool.path, &self.store) {
-            Ok(installed) => {
-                if let Some(position) = &installed {
-                    tracing::info!(index = position.index(), "a snapshot was installed");
-                    self.sweeper = Sweeper::default();
-                    self.durable(position);
-                    self.checkpoints.set_flushed(self.checkpoints.applied(), 0);
-                    self.checkpoints.set_synced();
-                    self.room.send_replace(false);
-                }
-                drop(done.send(Ok(installed.is_some())));
-                true
-            }
-            Err(error) => {
-                let reason = format!("snapshot installation: {error}");
-                self.fail(exit_code::IO, &reason);
-                drop(done.send(Err(io::Error::other(reason))));
-                false
-            }
+        let installed =
+            snapshot::install_beyond(own, &spool.path, &self.store).map_err(|error| {
+                self.fail(exit_code::IO, &format!("snapshot installation: {error}"))
+            })?;
+        if let Some(position) = &installed {
+            tracing::info!(index = position.index(), "a snapshot was installed");
+            self.sweeper = Sweeper::default();
+            self.durable(position);
+            self.backlog.set_flushed(self.backlog.flush_begins(), 0);
+            self.backlog.set_synced();
+            self.room.send_replace(false);
         }
+        Ok(installed.is_some())
     }
 
-    fn close(&self, done: oneshot::Sender<io::Result<()>>) -> bool {
-        let stored = self.flush(self.backlog());
+    fn close(&self) -> io::Result<()> {
+        let stored = self.flush();
         crash_point!("engine_close_before");
         let closed = stored.and_then(|()| self.store.engine().close());
         crash_point!("engine_close_after");
         self.room.send_replace(true);
-        drop(done.send(closed.map_err(|error| io::Error::other(error.to_string()))));
-        false
+        closed.map_err(|error| io::Error::other(error.to_string()))
     }
 
-    /// Flushes the backlog, and syncs a durable engine. `done` gets the result of the sync.
-    fn checkpoint(
-        &self,
-        backlog: Backlog,
-        done: Option<oneshot::Sender<io::Result<Position>>>,
-    ) -> bool {
-        let keys = backlog.keys;
+    /// Flushes the backlog, and runs one sweep step. Returns whether more is left to sweep.
+    fn flush_and_sweep(&mut self) -> Result<bool, Stopped> {
+        self.flush().map_err(|error| self.engine_failed(&error))?;
+        self.sweep(1)
+    }
+
+    /// Flushes the backlog, and syncs the engine.
+    fn checkpoint(&mut self) -> Result<io::Result<Position>, Stopped> {
+        let keys = self.store.waiting().changes;
         self.checkpointing.store(true, Ordering::Release);
         tracing::debug!(keys, "checkpoint started");
-        let is_durable = self.store.engine().caps().contains(Caps::DURABLE);
-        let alive = match self.flush(backlog) {
-            Ok(()) if is_durable || done.is_some() => self.sync(done),
-            Ok(()) => true,
-            Err(error) => {
-                self.engine_failed(&error);
-                drop(done.map(|done| done.send(Err(io::Error::other(error.to_string())))));
-                false
-            }
-        };
+        let result = self.flush_and_sweep().and_then(|_| self.sync());
         tracing::debug!(keys, "checkpoint finished");
         self.checkpointing.store(false, Ordering::Release);
-        alive
+        result
     }
 
-    /// Syncs the engine and reports the result to `done`.
-    fn sync(&self, done: Option<oneshot::Sender<io::Result<Position>>>) -> bool {
-        let (position, alive) = match self.sync_stored() {
-            Ok(position) => (position, true),
-            Err(error) => {
-                self.fail(exit_code_of(&error), &format!("engine sync: {error}"));
-                (Err(io::Error::other(error.to_string())), false)
-            }
-        };
-        // The receiver may be gone.
-        drop(done.map(|done| done.send(position)));
-        alive
+    fn make_room(&mut self) -> Result<(), Stopped> {
+        if self.backlog.gauges().reached_limit().is_none() {
+            return Ok(());
+        }
+        if self.store.engine().caps().contains(Caps::DURABLE) {
+            self.checkpoint().map(drop)
+        } else {
+            self.flush_and_sweep().map(drop)
+        }
+    }
+
+    fn sync(&self) -> Result<io::Result<Position>, Stopped> {
+        self.sync_stored()
+            .map_err(|error| self.fail(exit_code_of(&error), &format!("engine sync: {error}")))
     }
 
     /// Stops the node.
-    fn fail(&self, code: i32, reason: &str) -> bool {
+    fn fail(&self, code: i32, reason: &str) -> Stopped {
         self.observer.stopped(code, reason);
         self.room.send_replace(true);
-        false
+        Stopped
     }
 
     fn store_some(&self, wanted: u64) -> storage::Result<usize> {
@@ -217,67 +206,55 @@ impl FlushWorker {
         let bytes = self.store.store_some(wanted)?;
         if bytes > 0 {
             self.log.phases().engine.note(began.elapsed());
-            self.throttle.stored(bytes);
-            self.write_queue.written(began.elapsed());
+            self.speed.locked().written(bytes, began.elapsed());
             self.room.send_replace(false);
         }
         Ok(bytes)
     }
 
     /// Flushes as many generations as are queued now. Other jobs come before the later ones.
-    /// Returns `false` to stop the worker.
-    fn write_queued(&self) -> bool {
+    fn write_queued(&self) -> Result<(), Stopped> {
         let is_durable = self.store.engine().caps().contains(Caps::DURABLE);
         for _ in 0..self.store.counters().queued_writes {
             let before = self.store.counters();
             if before.queued_writes == 0 {
                 break;
             }
-            let bytes = match self.store_some(u64::MAX) {
-                Ok(bytes) => bytes,
-                Err(error) => return self.engine_failed(&error),
-            };
+            let stored = self.store_some(u64::MAX);
+            let bytes = stored.map_err(|error| self.engine_failed(&error))?;
             let changes = self.store.counters().flushed_keys - before.flushed_keys;
-            self.checkpoints.add_short_write(bytes, changes as usize);
-            if is_durable && self.store.needs_early_sync() && !self.sync(None) {
-                return false;
+            self.backlog.add_short_write(bytes, changes as usize);
+            if is_durable && self.store.needs_early_sync() {
+                drop(self.sync()?);
             }
         }
-        true
-    }
-
-    fn backlog(&self) -> Backlog {
-        // The work is read first, so that the flush covers all of it.
-        let work = self.checkpoints.applied();
-        Backlog {
-            last_memtable: self.store.newest(),
-            keys: self.store.waiting().changes,
-            work,
-        }
-    }
-
-    /// `None` if it has more than `keys_max` keys.
-    fn small_backlog(&self, keys_max: usize) -> Option<Backlog> {
-        let work = self.checkpoints.applied();
-        let (last_memtable, keys) = self.store.seal_at_most(keys_max)?;
-        Some(Backlog {
-            last_memtable,
-            keys,
-            work,
-        })
-    }
-
-    fn flush(&self, backlog: Backlog) -> storage::Result<()> {
-        self.checkpoints.flush_begins();
-        while self.store_some(backlog.last_memtable)? > 0 {}
-        self.checkpoints.set_flushed(backlog.work, backlog.keys);
         Ok(())
+    }
+
+    fn flush(&self) -> storage::Result<()> {
+        // The work is read first, so that the flush covers all of it.
+        let work = self.backlog.flush_begins();
+        let last_memtable = self.store.newest();
+        let keys = self.store.waiting().changes;
+        while self.store_some(last_memtable)? > 0 {}
+        self.backlog.set_flushed(work, keys);
+        Ok(())
+    }
+
+    fn merge(&self) -> Result<bool, Stopped> {
+        let began = Instant::now();
+        let changes = self.store.delta_counts().changes;
+        let merged = self.store.merge_deltas();
+        let has_merged = merged.map_err(|error| self.engine_failed(&error))?;
+        let changes = changes.saturating_sub(self.store.delta_counts().changes);
+        self.speed.locked().merged(changes, began.elapsed());
+        Ok(has_merged)
     }
 
     fn sync_stored(&self) -> storage::Result<io::Result<Position>> {
         let mark = self.store.sync_stored()?;
         self.remember_properties();
-        self.checkpoints.set_synced();
+        self.backlog.set_synced();
         self.room.send_replace(false);
         let position = Position::from_mark(&mark).map_err(io::Error::other);
         if let Ok(position) = &position {
@@ -297,22 +274,22 @@ impl FlushWorker {
         self.shared.set_durable(position.clone());
     }
 
-    /// Deletes some garbage, and reports whether more is left.
-    fn sweep(&mut self, steps: usize, done: oneshot::Sender<bool>) -> bool {
-        if let Err(error) = self.store.tend() {
-            return self.engine_failed(&error);
-        }
+    /// Deletes some garbage, and returns whether more is left.
+    fn sweep(&mut self, steps: usize) -> Result<bool, Stopped> {
+        self.store
+            .tend()
+            .map_err(|error| self.engine_failed(&error))?;
         let mut more = false;
         for _ in 0..steps {
             let continued = more;
             more = match self.sweeper.step(&self.store) {
                 Ok(more) => more,
-                Err(Failure::Engine(error)) => return self.engine_failed(&error),
-                Err(error) => return self.fail(exit_code::IO, &format!("engine: {error}")),
+                Err(Failure::Engine(error)) => return Err(self.engine_failed(&error)),
+                Err(error) => return Err(self.fail(exit_code::IO, &format!("engine: {error}"))),
             };
             // Freed pages become reusable only after a sync.
-            if (more || continued) && self.checkpoints.is_limited() && !self.sync(None) {
-                return false;
+            if (more || continued) && self.backlog.is_limited() {
+                drop(self.sync()?);
             }
             if !more {
                 break;
@@ -321,31 +298,24 @@ impl FlushWorker {
         self.shared
             .garbage
             .store(self.sweeper.backlog(), Ordering::Relaxed);
-        let _ = done.send(more);
-        true
+        Ok(more)
     }
 
-    fn compact(&self, done: oneshot::Sender<io::Result<()>>) -> bool {
-        if let Err(error) = self.store.merge_all_deltas() {
-            return self.engine_failed(&error);
-        }
-        if !self.sync(None) {
-            return false;
-        }
-        let result = self.store.compact();
-        let alive = match &result {
+    fn compact(&self) -> Result<io::Result<()>, Stopped> {
+        let merged = self.store.merge_all_deltas();
+        merged.map_err(|error| self.engine_failed(&error))?;
+        drop(self.sync()?);
+        match self.store.compact() {
             // A copy that did not fit has left the old files as they were.
             Err(error) if matches!(error.kind(), ErrorKind::NoSpace | ErrorKind::Unsupported) => {
-                true
+                Ok(Err(io::Error::other(error)))
             }
-            Err(error) => self.engine_failed(error),
-            Ok(()) => true,
-        };
-        drop(done.send(result.map_err(io::Error::other)));
-        alive
+            Err(error) => Err(self.engine_failed(&error)),
+            Ok(()) => Ok(Ok(())),
+        }
     }
 
-    fn engine_failed(&self, error: &storage::Error) -> bool {
+    fn engine_failed(&self, error: &storage::Error) -> Stopped {
         self.fail(exit_code_of(error), &format!("engine: {error}"))
     }
 }

@@ -1,30 +1,31 @@
 //! The flusher, whose worker writes the table to the engine, and syncs and compacts it.
 //!
-//! It flushes late, since large batches are cheaper per change and skip overwritten values. The
-//! backlog is bounded: applying is throttled as it grows, and stops at the limit. An engine whose reads
-//! wait for its writes gets short ones as soon as they are sealed, and is synced sooner only if its
-//! reads wait for that too.
+//! It works when the upkeep asks. The backlog is bounded whatever the upkeep does: writes are delayed
+//! as it grows, and at its limit apply stops and waits for a checkpoint.
 
 use std::io;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use kvd_core::keyspace::Sweeper;
+use kvd_core::lock::Locked as _;
 use kvd_core::storage::Store;
-use tokio::time::{Instant, sleep};
+use tokio::sync::Notify;
+use tokio::time::{Instant, sleep_until};
 
+use super::backlog::{Backlog, BacklogLimit, BacklogStatus, DiskAllowance, ReplayWork};
+use super::engine_speed::EngineSpeed;
 use super::flush_worker::{FlushJob, FlushWorker, Room};
+use super::gauges::{Gauges, TARGET_PRESSURE};
 use super::properties::LastProperties;
-use super::schedule::{BacklogLimit, CheckpointSchedule};
 use super::stalls::{Stall, Stalled, Stalls};
-use super::throttle::{TARGET_PRESSURE, Throttle};
-use super::write_queue::WriteQueue;
 use crate::env::disk_share::{self, EngineStall};
 use crate::env::{Env, Worker};
 use crate::metrics::status::ColdReplay;
 use crate::raft::apply::position::Position;
 use crate::raft::apply::progress::{Observer, WorkerState};
+use crate::raft::apply::throttle::{Debt, DebtSource, WriteDelay, WriteThrottle};
 use crate::raft::log::LogStore;
 use crate::raft::snapshot::spool::Spool;
 use crate::raft::types::LogId;
@@ -33,15 +34,28 @@ use crate::raft::types::LogId;
 #[derive(Clone)]
 pub(crate) struct Flusher {
     worker: Worker<FlushJob>,
-    asked: Arc<AtomicBool>,
+    /// A [`FlushJob::MakeRoom`] is queued.
+    asked_for_room: Arc<AtomicBool>,
     checkpointing: Arc<AtomicBool>,
     stalls: Arc<Stalls>,
     store: Arc<Store>,
-    throttle: Arc<Throttle>,
-    write_queue: Arc<WriteQueue>,
+    speed: Arc<Mutex<EngineSpeed>>,
+    /// The throttle, and the last debt that the node has reported.
+    throttle: Arc<Mutex<(WriteThrottle, Option<Debt>)>>,
     properties: Arc<LastProperties>,
     room: Room,
-    checkpoints: Arc<CheckpointSchedule>,
+    backlog: Arc<Backlog>,
+    backlog_changed: Arc<Notify>,
+}
+
+/// Whether the next entry may go.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Clearance {
+    Now,
+    /// The throttle delays it until then.
+    At(Instant, DebtSource),
+    /// The backlog is at one of its limits.
+    Stopped,
 }
 
 impl Flusher {
@@ -51,116 +65,152 @@ impl Flusher {
         shared: Arc<WorkerState>,
         log: LogStore,
         observer: Arc<dyn Observer>,
-        replayed: Duration,
+        replayed: ReplayWork,
     ) -> Self {
         let room = Room::new(false);
-        let asked = Arc::new(AtomicBool::new(false));
+        let asked_for_room = Arc::new(AtomicBool::new(false));
         let checkpointing = Arc::new(AtomicBool::new(false));
-        let throttle = Arc::<Throttle>::default();
-        let write_queue = Arc::<WriteQueue>::default();
+        let speed = Arc::<Mutex<EngineSpeed>>::default();
         let properties = Arc::<LastProperties>::default();
-        let checkpoints = Arc::new(CheckpointSchedule::new(store.clone(), replayed));
+        let backlog = Arc::new(Backlog::new(store.clone(), replayed));
+        let backlog_changed = Arc::new(Notify::new());
         let mut state = FlushWorker {
             store: store.clone(),
             shared,
             log,
             observer,
-            throttle: throttle.clone(),
-            write_queue: write_queue.clone(),
+            speed: speed.clone(),
             properties: properties.clone(),
             room: room.clone(),
-            checkpoints: checkpoints.clone(),
+            backlog: backlog.clone(),
             checkpointing: checkpointing.clone(),
             sweeper: Sweeper::default(),
         };
         state.remember_properties();
-        let again = asked.clone();
+        let asked = asked_for_room.clone();
+        let changed = backlog_changed.clone();
         let worker = Worker::start(&*env.workers, "kvd-store", move |jobs| {
             for job in jobs {
-                if matches!(job, FlushJob::WriteDue) {
-                    again.store(false, Ordering::Release);
+                if matches!(job, FlushJob::MakeRoom) {
+                    asked.store(false, Ordering::Release);
                 }
-                state.throttle.flush_started(Instant::now());
-                let alive = state.run(job);
-                state.throttle.flush_ended(Instant::now());
-                if !alive {
+                if state.run(job).is_err() {
                     return false;
                 }
+                changed.notify_one();
             }
             true
         });
-        let flusher = Flusher {
+        Flusher {
             worker,
-            asked,
+            asked_for_room,
             checkpointing,
             stalls: Arc::new(Stalls::new()),
             store,
-            throttle,
-            write_queue,
+            speed,
+            throttle: Arc::default(),
             properties,
             room,
-            checkpoints,
-        };
-        // Log replay may have left a backlog.
-        flusher.wake();
-        flusher
-    }
-
-    /// Reports the replay work of newly applied entries. Never blocks.
-    pub(in crate::raft::apply) fn applied(&self, work: Duration) {
-        self.checkpoints.add(work);
-        self.wake();
-    }
-
-    /// Schedules a checkpoint or short writes, if any are due.
-    fn wake(&self) {
-        let is_due = self.store.counters().queued_writes > 0 || self.checkpoints.is_due();
-        if is_due && !self.asked.swap(true, Ordering::AcqRel) {
-            self.worker.submit(FlushJob::WriteDue);
+            backlog,
+            backlog_changed,
         }
     }
 
-    /// Applies backpressure: blocks at the backlog's limit, and throttles below it.
-    pub(in crate::raft::apply) async fn room(&self) -> io::Result<()> {
+    /// Reports newly applied entries. Never blocks.
+    pub(in crate::raft::apply) fn applied(&self, work: ReplayWork) {
+        if self.backlog.add(work) {
+            self.backlog_changed.notify_one();
+        }
+    }
+
+    pub(crate) fn backlog(&self) -> BacklogStatus {
+        self.backlog.status()
+    }
+
+    /// Waits until a job has ended, or until the backlog or its limits have changed noticeably. Only
+    /// the upkeep may wait here.
+    pub(crate) async fn backlog_changed(&self) {
+        self.backlog_changed.notified().await;
+    }
+
+    /// Whether the leader may append its next entry. It must then call [`Self::spend_delay`].
+    pub(crate) fn clearance(&self, now: Instant) -> Clearance {
+        let gauges = self.backlog.gauges();
+        if gauges.reached_limit().is_some() {
+            return Clearance::Stopped;
+        }
+        let wait = self.update_throttle(&gauges, now, |throttle| throttle.wait(now));
+        wait.map_or(Clearance::Now, |(at, source)| Clearance::At(at, source))
+    }
+
+    pub(crate) fn spend_delay(&self, entries: usize, now: Instant) {
+        self.throttle.locked().0.spend(entries, now);
+    }
+
+    /// Sets the largest debt outside the backlog. Regular calls also let an unused delay fall.
+    pub(crate) fn report_debt(&self, debt: Option<Debt>) {
+        self.throttle.locked().1 = debt;
+        self.update_throttle(&self.backlog.gauges(), Instant::now(), |_| ());
+    }
+
+    pub(crate) fn write_delay(&self) -> Option<WriteDelay> {
+        self.throttle.locked().0.delay()
+    }
+
+    fn update_throttle<T>(
+        &self,
+        gauges: &Gauges,
+        now: Instant,
+        read: impl FnOnce(&WriteThrottle) -> T,
+    ) -> T {
+        let own = gauges.largest_debt(&self.speed.locked(), now);
+        let (throttle, reported) = &mut *self.throttle.locked();
+        throttle.update(Debt::largest(own.into_iter().chain(*reported)), now);
+        read(throttle)
+    }
+
+    /// Waits until a batch may be applied. Those of its entries that this node has not proposed are
+    /// `undelayed`, and spend the delay of its backlog here.
+    pub(in crate::raft::apply) async fn room(&self, undelayed: usize) -> io::Result<()> {
         let pressure = self.below_limit().await?;
-        let counters = self.store.counters();
-        let now = Instant::now();
-        let for_backlog = self.throttle.pause(pressure, counters.flushing_bytes, now);
-        let for_queue = self.write_queue.pause(&counters, now);
         disk_share::note_engine_backlog(pressure / TARGET_PRESSURE);
-        if let Some(pause) = for_backlog.max(for_queue) {
-            let limit = if for_queue > for_backlog {
-                BacklogLimit::ShortWrites
-            } else {
-                self.checkpoints.tightest()
-            };
+        if undelayed == 0 || pressure == 0.0 {
+            return Ok(());
+        }
+        if let Clearance::At(at, DebtSource::Backlog(limit)) = self.clearance(Instant::now()) {
             let _stall = self.begin_stall(limit);
-            sleep(pause).await;
+            sleep_until(at).await;
+        }
+        let source = self.write_delay().map(|delay| delay.source);
+        if matches!(source, Some(DebtSource::Backlog(_))) {
+            self.spend_delay(undelayed, Instant::now());
         }
         Ok(())
     }
 
-    /// Waits until the backlog is below its limit, and returns its pressure, from 0 to 1.
+    /// The hard stop: waits until the backlog is below its limits. Returns its pressure, from 0 to 1.
     pub(crate) async fn below_limit(&self) -> io::Result<f64> {
         let mut changes = self.room.subscribe();
         loop {
             if *changes.borrow_and_update() {
                 return Err(ended());
             }
-            let pressure = self.checkpoints.pressure();
-            if pressure < 1.0 {
-                return Ok(pressure);
+            let gauges = self.backlog.gauges();
+            let Some(limit) = gauges.reached_limit() else {
+                return Ok(gauges.pressure());
+            };
+            if !self.asked_for_room.swap(true, Ordering::AcqRel) {
+                self.worker.submit(FlushJob::MakeRoom);
             }
-            self.wake();
-            let _stall = self.begin_stall(self.checkpoints.tightest());
+            let _stall = self.begin_stall(limit);
             // `self` keeps the sender alive, so this cannot fail.
             drop(changes.changed().await);
         }
     }
 
     /// Accounts for a wait until the result is dropped.
-    fn begin_stall(&self, limit: BacklogLimit) -> (Stall<'_>, EngineStall) {
-        (self.stalls.begin(limit), EngineStall::begin())
+    pub(crate) fn begin_stall(&self, limit: BacklogLimit) -> Stall<'_> {
+        self.stalls.begin(limit)
     }
 
     /// The time that writes have waited for the engine.
@@ -168,19 +218,24 @@ impl Flusher {
         self.stalls.report()
     }
 
-    /// Whether the next entries wait for the engine now.
+    /// Whether the next entries wait for the engine now. A wait for disk space need not be one.
     pub(crate) fn is_throttled(&self) -> bool {
-        self.stalls.is_running()
+        self.stalls.is_running() && (self.is_working() || self.is_full())
     }
 
     /// Whether the backlog is at its limit, even if no entry waits.
     pub(crate) fn is_full(&self) -> bool {
-        self.checkpoints.pressure() >= 1.0
+        self.backlog.gauges().reached_limit().is_some()
+    }
+
+    /// Whether the worker is running a job.
+    pub(crate) fn is_working(&self) -> bool {
+        self.speed.locked().is_working()
     }
 
     /// Whether a read of the engine may have to wait for the flusher now.
     pub(crate) fn may_block_reads(&self) -> bool {
-        self.store.writes_may_block_reads() && self.throttle.is_flushing()
+        self.store.writes_may_block_reads() && self.is_working()
     }
 
     /// The engine's properties. While it may block, they can be as old as the last checkpoint.
@@ -196,16 +251,17 @@ impl Flusher {
         self.checkpointing.load(Ordering::Acquire)
     }
 
-    /// Whether the backlog has reached this share of what makes the flusher begin a checkpoint.
-    pub(crate) fn backlog_has_reached(&self, share: f64) -> bool {
-        self.checkpoints.has_reached(share)
+    /// Flushes everything, and runs one sweep step. Returns whether more is left to sweep.
+    pub(crate) async fn flush(&self) -> io::Result<bool> {
+        let asked = self.worker.ask(|done| FlushJob::Flush { done });
+        asked.await.ok_or_else(ended)
     }
 
-    /// Flushes everything, unless that is more than `keys_max` keys when the flush begins. Then runs
-    /// one sweep step, and returns whether more is left to sweep.
-    pub(crate) async fn store_at_most(&self, keys_max: usize) -> bool {
-        let asked = self.worker.ask(|done| FlushJob::Flush { keys_max, done });
-        asked.await.unwrap_or(false)
+    /// Flushes the queued short writes. The engine is synced too if its reads would wait too long for a
+    /// later sync.
+    pub(crate) async fn write_queued(&self) -> io::Result<()> {
+        let asked = self.worker.ask(|done| FlushJob::ShortWrites { done });
+        asked.await.ok_or_else(ended)
     }
 
     /// Deletes some garbage; returns whether more is left.
@@ -214,11 +270,10 @@ impl Flusher {
         asked.await.unwrap_or(false)
     }
 
-    /// Merges one key range of the deltas if that is due, or with `all` if there is any; returns
-    /// whether it did.
-    pub(crate) async fn merge_deltas(&self, all: bool) -> bool {
-        let asked = self.worker.ask(|done| FlushJob::Merge { all, done });
-        asked.await.unwrap_or(false)
+    /// Merges one key range of the deltas, and returns whether it did.
+    pub(crate) async fn merge_deltas(&self) -> io::Result<bool> {
+        let asked = self.worker.ask(|done| FlushJob::Merge { done });
+        asked.await.ok_or_else(ended)
     }
 
     /// Compacts the engine. Changes accumulate in the table meanwhile.
@@ -227,49 +282,41 @@ impl Flusher {
         asked.await.ok_or_else(ended)?
     }
 
-    /// Sets how many changes may be applied between two syncs.
-    pub(crate) fn limit_unsynced(&self, changes: u64) {
-        if self.checkpoints.set_changes_max(changes) {
-            self.room.send_modify(|_| {});
+    pub(crate) fn set_disk_allowance(&self, allowance: DiskAllowance) {
+        if self.backlog.set_disk_allowance(allowance) {
+            self.limits_changed();
         }
     }
 
     /// Also makes a changed memory budget take effect.
     pub(crate) fn set_recovery_target(&self, target: Duration) {
-        self.checkpoints.set_target(target);
+        self.backlog.set_target(target);
+        self.limits_changed();
+    }
+
+    fn limits_changed(&self) {
         self.room.send_modify(|_| {});
-        self.wake();
+        self.backlog_changed.notify_one();
     }
 
     /// The estimated time of a replay after a crash now; `None` for a volatile engine.
     pub(crate) fn replay_time(&self) -> Option<Duration> {
-        self.checkpoints.replay_time()
+        self.backlog.replay_time()
     }
 
     pub(crate) fn cold_replay(&self, engine_bytes: u64) -> Option<ColdReplay> {
-        self.checkpoints.cold_replay(engine_bytes)
+        self.backlog.cold_replay(engine_bytes)
     }
 
     /// Whether a shortage of disk space forces small batches.
     pub(crate) fn is_limited(&self) -> bool {
-        self.checkpoints.is_limited()
+        self.backlog.is_limited()
     }
 
     /// Makes the applied state durable.
     pub(in crate::raft::apply) async fn sync(&self) -> io::Result<Position> {
+        self.speed.locked().job_began(Instant::now());
         let asked = self.worker.ask(|done| FlushJob::Sync { done });
-        asked.await.ok_or_else(ended)?
-    }
-
-    /// Makes the applied state durable. If more than `keys_max` keys are unflushed when the job
-    /// begins, only the flushed state becomes durable.
-    pub(in crate::raft::apply) async fn sync_at_most(
-        &self,
-        keys_max: usize,
-    ) -> io::Result<Position> {
-        let asked = self
-            .worker
-            .ask(|done| FlushJob::SyncSmall { keys_max, done });
         asked.await.ok_or_else(ended)?
     }
 
@@ -284,7 +331,7 @@ impl Flusher {
         let asked = self
             .worker
             .ask(|done| FlushJob::Install { spool, own, done });
-        asked.await.ok_or_else(ended)?
+        asked.await.ok_or_else(ended)
     }
 
     /// Flushes everything and closes the engine.

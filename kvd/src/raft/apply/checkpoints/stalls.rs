@@ -1,4 +1,4 @@
-//! Accounts for the time that applying waits for the engine, by the limit that caused the wait.
+//! Accounts for the time that writes wait for the engine, by the limit that caused the wait.
 
 use std::collections::VecDeque;
 use std::sync::{Mutex, MutexGuard};
@@ -7,7 +7,8 @@ use std::time::Duration;
 use kvd_core::lock::Locked as _;
 use tokio::time::Instant;
 
-use super::schedule::BacklogLimit;
+use super::backlog::BacklogLimit;
+use crate::env::disk_share::EngineStall;
 
 /// The share covers this many whole seconds, and the current one.
 const WINDOW_SECONDS: u64 = 60;
@@ -36,8 +37,11 @@ struct StallState {
     seconds: VecDeque<(u64, [Duration; BacklogLimit::ALL.len()])>,
 }
 
-/// A wait, which ends when this is dropped.
-pub(super) struct Stall<'a>(&'a Stalls);
+/// A wait, which ends when this is dropped. Meanwhile the engine does not yield the disk to the log.
+pub(crate) struct Stall<'a> {
+    stalls: &'a Stalls,
+    _disk_share: EngineStall,
+}
 
 impl Stalls {
     pub(super) fn new() -> Self {
@@ -62,7 +66,10 @@ impl Stalls {
         let (mut state, uptime) = self.current();
         state.running = Some((limit, uptime));
         state.waiters += 1;
-        Stall(self)
+        Stall {
+            stalls: self,
+            _disk_share: EngineStall::begin(),
+        }
     }
 
     pub(super) fn is_running(&self) -> bool {
@@ -92,7 +99,7 @@ impl Stalls {
 
 impl Drop for Stall<'_> {
     fn drop(&mut self) {
-        let (mut state, _) = self.0.current();
+        let (mut state, _) = self.stalls.current();
         state.waiters -= 1;
         if state.waiters == 0 {
             state.running = None;

@@ -12,8 +12,8 @@ use openraft::RaftSnapshotBuilder as _;
 use openraft::storage::{EntryResponder, RaftStateMachine as _};
 use tempfile::TempDir;
 
+use super::backlog::{Backlog, BacklogLimit, ReplayWork};
 use super::replay::replay;
-use super::schedule::{BacklogLimit, CheckpointSchedule};
 use crate::env::{Threads, Watched as _};
 use crate::exit_code;
 use crate::raft::apply::entries::executor::Executor;
@@ -148,35 +148,6 @@ async fn a_stalled_engine_delays_no_reply() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_small_flush_or_checkpoint_leaves_a_backlog_that_has_grown_since_its_request() {
-    let barrier = Arc::new(Barrier::default());
-    let (_temp, mut machine) = machine(engine_behind(&barrier), Arc::new(Unseen));
-    let flusher = machine.flusher().clone();
-    apply(&mut machine, set(1, "first", "1")).await;
-    // The first flush blocks in the engine, and the other jobs are queued behind it.
-    let mut first = Box::pin(flusher.store_at_most(10));
-    assert!((&mut first).now_or_never().is_none());
-    tokio::task::block_in_place(|| barrier.wait_for_one());
-    let mut second = Box::pin(flusher.store_at_most(10));
-    assert!((&mut second).now_or_never().is_none());
-    let mut checkpoint = Box::pin(flusher.sync_at_most(10));
-    assert!((&mut checkpoint).now_or_never().is_none());
-    for index in 2..=21 {
-        apply(&mut machine, set(index, &format!("key:{index}"), "1")).await;
-    }
-    barrier.open();
-    first.await;
-    second.await;
-    assert_eq!(checkpoint.await.unwrap().index(), 1);
-    let left = machine.store().waiting().changes;
-    assert!(left >= 20, "{left}");
-    let durable = machine.make_durable_at_most(left).await.unwrap();
-    assert_eq!(durable.index(), 21);
-    assert_eq!(machine.store().waiting().changes, 0);
-    machine.close().await.unwrap();
-}
-
-#[tokio::test(flavor = "multi_thread")]
 async fn apply_blocks_at_the_unflushed_limit_until_a_flush_ends() {
     let barrier = Arc::new(Barrier::default());
     let observer = Arc::new(Watching::default());
@@ -190,9 +161,11 @@ async fn apply_blocks_at_the_unflushed_limit_until_a_flush_ends() {
         apply(&mut machine, set(index, &format!("key:{index}"), &value)).await;
     }
     assert!(machine.store().waiting().bytes < UNFLUSHED_MAX + (2 << 20));
-    tokio::task::block_in_place(|| barrier.wait_for_one());
     let watched = machine.clone();
     let mut applying = Box::pin(apply(&mut machine, set(index + 1, "last", "1")));
+    // Without an upkeep, the hard stop itself asks for the checkpoint.
+    assert!((&mut applying).now_or_never().is_none());
+    tokio::task::block_in_place(|| barrier.wait_for_one());
     for _ in 0..1000 {
         assert!((&mut applying).now_or_never().is_none());
         tokio::task::yield_now().await;
@@ -215,47 +188,6 @@ async fn apply_blocks_at_the_unflushed_limit_until_a_flush_ends() {
     assert_eq!(seen.len() as u64, index + 1);
     assert!(seen[seen.len() - 1] < UNFLUSHED_MAX);
     machine.close().await.unwrap();
-}
-
-/// Every change that arrives during a flush requests another flush, because the running one still
-/// counts as unflushed.
-#[tokio::test(flavor = "multi_thread")]
-async fn the_next_flush_waits_for_enough_changes() {
-    const DUE: usize = UNFLUSHED_MAX >> 21;
-    let (barrier, batches) = (
-        Arc::new(Barrier::default()),
-        Arc::new(Mutex::new(Vec::new())),
-    );
-    let (passed, seen) = (barrier.clone(), batches.clone());
-    let caps = Caps::DURABLE.with(Caps::VIEW);
-    let engine = TestEngine::new(caps, move |memory, batch, mark| {
-        seen.lock().unwrap().push(batch.len());
-        passed.pass();
-        memory.write(batch, mark)
-    });
-    let (_temp, mut machine) = machine(Arc::new(engine), Arc::new(Unseen));
-    machine.store().set_budget(BUDGET);
-    let value = "x".repeat(1 << 20);
-    let mut index = 0;
-    for few in [1, 0] {
-        for _ in 0..DUE {
-            index += 1;
-            apply(&mut machine, set(index, &format!("key:{index}"), &value)).await;
-        }
-        tokio::task::block_in_place(|| barrier.wait_for_one());
-        for _ in 0..few {
-            index += 1;
-            apply(&mut machine, set(index, "few", "1")).await;
-        }
-        barrier.open();
-        while machine.store().waiting().changes >= DUE {
-            tokio::task::yield_now().await;
-        }
-    }
-    let batches = batches.lock().unwrap().clone();
-    machine.close().await.unwrap();
-    assert_eq!(batches.len(), 2, "{batches:?}");
-    assert!(batches.iter().all(|changes| *changes >= DUE), "{batches:?}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -330,7 +262,7 @@ async fn a_replay_within_the_budget_does_not_wait_for_the_engine() {
     assert_eq!(replay(&log, &mut executor, &Threads).await.unwrap(), 0);
     assert_eq!(store.mark().unwrap().index, count - 1);
     let mut machine = machine_of(executor, log, temp.path(), Arc::new(Unseen));
-    tokio::task::block_in_place(|| barrier.wait_for_one());
+    assert!(machine.flusher().backlog().due_share >= 1.0);
     apply(&mut machine, set(count, "last", "1")).await;
     assert_eq!(get(machine.store(), "last").as_deref(), Some("1"));
     let first = get(machine.store(), "key:0").map(|value| value.len());
@@ -376,37 +308,61 @@ async fn apply_after_close_is_ignored() {
     assert_eq!(machine.position().index(), 1);
 }
 
-fn checkpoints(replayed: Duration) -> CheckpointSchedule {
+fn work_of(time_ms: u64) -> ReplayWork {
+    ReplayWork {
+        entries: 1,
+        log_bytes: 0,
+        apply_time: Duration::from_millis(time_ms),
+    }
+}
+
+fn backlog_after(replayed_ms: u64) -> Backlog {
     let store = Arc::new(Store::new(Arc::new(MemoryEngine::new())));
-    CheckpointSchedule::new(store, replayed)
+    Backlog::new(store, work_of(replayed_ms))
 }
 
 #[test]
 fn the_recovery_target_decides_when_a_checkpoint_is_due() {
-    let checkpoints = checkpoints(Duration::ZERO);
-    checkpoints.add(Duration::from_secs(4));
-    assert!(!checkpoints.is_due() && checkpoints.pressure() == 0.0);
-    assert!(checkpoints.has_reached(0.75) && !checkpoints.has_reached(0.8));
-    checkpoints.set_target(Duration::from_secs(6));
-    assert_eq!(checkpoints.tightest(), BacklogLimit::RecoveryTarget);
-    assert!(checkpoints.is_due() && checkpoints.pressure() < 1.0);
+    let backlog = backlog_after(0);
+    backlog.add(work_of(4000));
+    assert!((0.75..0.8).contains(&backlog.status().due_share));
+    assert_eq!(backlog.gauges().pressure(), 0.0);
+    backlog.set_target(Duration::from_secs(6));
+    assert!(backlog.status().due_share > 1.0 && backlog.gauges().reached_limit().is_none());
     // Work that arrives during the checkpoint stops at the target, and is left after it.
-    let covered = checkpoints.applied();
-    checkpoints.add(Duration::from_secs(2));
-    checkpoints.set_flushed(covered, 0);
-    assert_eq!(checkpoints.pressure(), 1.0);
-    checkpoints.set_synced();
-    assert_eq!(checkpoints.replay_time(), Some(Duration::from_secs(2)));
-    assert!(!checkpoints.is_due());
+    let covered = backlog.flush_begins();
+    backlog.add(work_of(2000));
+    backlog.set_flushed(covered, 0);
+    let reached = backlog.gauges().reached_limit();
+    assert_eq!(reached, Some(BacklogLimit::RecoveryTarget));
+    backlog.set_synced();
+    assert_eq!(backlog.replay_time(), Some(Duration::from_secs(2)));
+    assert!(backlog.status().due_share < 1.0);
 }
 
 #[test]
 fn a_long_replay_leaves_headroom_for_writes() {
-    let checkpoints = checkpoints(Duration::from_secs(20));
-    checkpoints.add(Duration::from_millis(500));
-    assert!(checkpoints.is_due() && checkpoints.pressure() < 1.0);
-    checkpoints.add(Duration::from_millis(500));
-    assert_eq!(checkpoints.pressure(), 1.0);
+    let backlog = backlog_after(20_000);
+    backlog.add(work_of(500));
+    assert!(backlog.status().due_share > 1.0 && backlog.gauges().reached_limit().is_none());
+    backlog.add(work_of(500));
+    assert!(backlog.gauges().reached_limit().is_some());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_few_large_values_make_the_node_busy() {
+    let backlog = backlog_after(0);
+    for (log_bytes, is_busy) in [(1000, false), (400_000, true)] {
+        for _ in 0..100 {
+            tokio::time::advance(Duration::from_millis(100)).await;
+            backlog.add(ReplayWork {
+                log_bytes,
+                ..work_of(1)
+            });
+        }
+        let quiet_for = backlog.status().busy_at.elapsed();
+        assert_eq!(quiet_for < Duration::from_secs(1), is_busy);
+    }
 }
 
 /// Otherwise a volatile engine would need a second file of the whole state.

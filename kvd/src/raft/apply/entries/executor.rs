@@ -26,7 +26,7 @@ use super::outcome::{BatchOutcome, TimedOutcome};
 use crate::access::Access;
 use crate::metrics::command_times::CommandTimes;
 use crate::push::Audience;
-use crate::raft::apply::checkpoints::schedule::replay_work;
+use crate::raft::apply::checkpoints::backlog::ReplayWork;
 use crate::raft::apply::costs::BatchCosts;
 use crate::raft::apply::position::Position;
 use crate::raft::apply::scripts::precomputed::{Computed, Precomputed};
@@ -84,7 +84,7 @@ pub struct Executor {
     pub(crate) running: Arc<RunningCommand>,
     pub(crate) costs: Arc<BatchCosts>,
     /// See [`Self::take_replay_work`].
-    replay_work: Duration,
+    replay_work: ReplayWork,
     /// See [`Self::take_rehearsed`].
     rehearsed: Duration,
 }
@@ -194,7 +194,7 @@ impl Executor {
             precomputed: Arc::default(),
             running: Arc::default(),
             costs: Arc::default(),
-            replay_work: Duration::ZERO,
+            replay_work: ReplayWork::default(),
             rehearsed: Duration::ZERO,
         })
     }
@@ -258,8 +258,8 @@ impl Executor {
         std::mem::take(&mut self.applied_bytes)
     }
 
-    /// The time that a replay would take for the entries that were applied since the last call.
-    pub(crate) fn take_replay_work(&mut self) -> Duration {
+    /// What a replay would have to do for the entries that were applied since the last call.
+    pub(crate) fn take_replay_work(&mut self) -> ReplayWork {
         std::mem::take(&mut self.replay_work)
     }
 
@@ -379,7 +379,11 @@ impl Executor {
             }
         }
         drop(entries);
-        self.replay_work += replay_work(began.elapsed(), log_bytes);
+        self.replay_work += ReplayWork {
+            entries: outcomes.len() as u64,
+            log_bytes: log_bytes as u64,
+            apply_time: began.elapsed(),
+        };
         Ok(outcomes)
     }
 
@@ -442,7 +446,7 @@ impl Executor {
     ) -> Result<(Finished, ApplyCursor), Stop> {
         // Notifications compare with the state before the entry.
         self.databases()?;
-        self.replay_work += computed.time.saturating_sub(computed.unlogged_time);
+        self.replay_work.apply_time += computed.time.saturating_sub(computed.unlogged_time);
         self.rehearsed += computed.time;
         // It is shared while the next entry's scripts read it.
         let mut state = Arc::unwrap_or_clone(computed.state);

@@ -7,6 +7,7 @@ use std::sync::atomic::Ordering;
 use futures_util::{FutureExt as _, Stream, StreamExt as _, TryStreamExt as _};
 use kvd_core::crash_point;
 use kvd_core::lock::Locked as _;
+use kvd_core::storage::Store;
 use openraft::storage::{EntryResponder, RaftStateMachine};
 use openraft::type_config::alias::SnapshotOf;
 use openraft::{OptionalSend, RaftSnapshotBuilder};
@@ -15,7 +16,6 @@ use tokio::time::Instant;
 
 use super::{BATCH_BYTES_MAX, ENTRIES_PER_BATCH_MAX, StateMachine, ended};
 use crate::env::Watched as _;
-use crate::raft::apply::checkpoints::write_queue::short_batch_bytes;
 use crate::raft::apply::jobs::ApplyJob;
 use crate::raft::apply::position::Position;
 use crate::raft::snapshot::meta_of;
@@ -24,6 +24,14 @@ use crate::raft::types::{LogId, StoredMembership, TypeConfig, proposal_bytes};
 
 /// The limit on a batch while disk space is short: it is flushed as a whole.
 const LIMITED_BATCH_BYTES_MAX: usize = 8 << 10;
+
+/// The bytes of entries that may be applied as one batch, which no short write can split.
+fn short_batch_bytes(store: &Store) -> usize {
+    /// A byte of short commands adds about this much to the weight of a write.
+    const WEIGHT_PER_BYTE: usize = 32;
+    let weight_max = store.counters().write_weight_max;
+    weight_max.map_or(usize::MAX, |weight| weight / WEIGHT_PER_BYTE)
+}
 
 impl StateMachine {
     /// Applies committed entries, in batches.
@@ -60,7 +68,7 @@ impl StateMachine {
                 }
             }
             let (began, count) = (Instant::now(), batch.len());
-            self.inner.pace.locked().running_since = Some(began);
+            self.inner.apply_time.locked().running_since = Some(began);
             let mut _fetched = Vec::new();
             if let Some(fetcher) = fetcher {
                 // The leader has fetched for its own entries before their append.
@@ -82,7 +90,8 @@ impl StateMachine {
             self.inner.log.wait_flushed(last).await?;
             self.inner.log.phases().committed(last);
             while !batch.is_empty() {
-                self.inner.flusher.room().await?;
+                let undelayed = batch.iter().filter(|(_, responder)| responder.is_none());
+                self.inner.flusher.room(undelayed.count()).await?;
                 let (done, wait) = oneshot::channel();
                 let since = Instant::now();
                 let job = ApplyJob::Apply { batch, since, done };
@@ -93,7 +102,10 @@ impl StateMachine {
                 }
                 batch = wait.await.map_err(|_| ended())??;
             }
-            self.inner.pace.locked().record(count, began.elapsed());
+            self.inner
+                .apply_time
+                .locked()
+                .record(count, began.elapsed());
         }
         Ok(())
     }

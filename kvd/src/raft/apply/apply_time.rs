@@ -10,13 +10,13 @@ const WINDOW: usize = 256;
 
 /// The time of recent entries, with their waits for reads and checkpoints.
 #[derive(Default)]
-pub(super) struct Pace {
+pub(super) struct ApplyTime {
     per_entry: Duration,
     /// The start of the batch that is being applied.
     pub(super) running_since: Option<Instant>,
 }
 
-impl Pace {
+impl ApplyTime {
     pub(super) fn record(&mut self, entries: usize, time: Duration) {
         self.running_since = None;
         let kept = self.per_entry * WINDOW.saturating_sub(entries) as u32;
@@ -36,13 +36,13 @@ mod tests {
     #[test]
     fn it_follows_batches_of_any_size_but_not_one_long_command() {
         for batch in [1, 20, 1024] {
-            let mut pace = Pace::default();
+            let mut time = ApplyTime::default();
             for _ in 0..2048 / batch {
-                pace.record(batch, Duration::from_millis(3) * batch as u32);
+                time.record(batch, Duration::from_millis(3) * batch as u32);
             }
-            assert_eq!(pace.time_of(4100).as_secs(), 12);
-            pace.record(1, Duration::from_secs(10));
-            assert_eq!(pace.time_of(10).as_secs(), 0);
+            assert_eq!(time.time_of(4100).as_secs(), 12);
+            time.record(1, Duration::from_secs(10));
+            assert_eq!(time.time_of(10).as_secs(), 0);
         }
     }
 }

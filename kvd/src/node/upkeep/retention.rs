@@ -1,0 +1,190 @@
+//! Bounds the part of the log that a member keeps for others: for the archive, and for members that
+//! lag or are down.
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use crate::raft::log::LogStats;
+
+/// The precision of the sizes, unless the log is smaller.
+const STEP_BYTES: u64 = 64 << 10;
+
+/// The size and the age of the log up to some of its entries.
+pub(super) struct LogSizes {
+    /// Oldest first.
+    points: VecDeque<Point>,
+    /// The end of the log, which need not be among the points.
+    end: Point,
+    step_bytes: u64,
+    /// The bytes that an earlier run left. After a restart each bound counts anew, on top of these.
+    inherited: u64,
+}
+
+#[derive(Clone, Copy)]
+struct Point {
+    index: u64,
+    /// All bytes up to that entry, purged ones too.
+    bytes: u64,
+    at: Instant,
+}
+
+impl LogSizes {
+    /// `bytes_min` is the smallest size that callers will ask about.
+    pub(super) fn new(log: &LogStats, bytes_min: u64, now: Instant) -> Self {
+        let end = Point {
+            index: log.last_index,
+            bytes: log.bytes + log.appended_bytes,
+            at: now,
+        };
+        LogSizes {
+            points: VecDeque::from([end]),
+            end,
+            step_bytes: STEP_BYTES.min(bytes_min / 8),
+            inherited: log.bytes,
+        }
+    }
+
+    /// Takes a measurement. The sizes are only as precise as these are frequent.
+    pub(super) fn record(&mut self, log: &LogStats, now: Instant) {
+        // A follower's log can be truncated.
+        while self.points.len() > 1 && self.points.back().is_some_and(|p| p.index > log.last_index)
+        {
+            self.points.pop_back();
+        }
+        self.end = Point {
+            index: log.last_index,
+            bytes: self.inherited + log.appended_bytes,
+            at: now,
+        };
+        let is_far = |last: &Point| self.end.bytes > last.bytes + self.step_bytes;
+        if self.points.back().is_none_or(is_far) {
+            self.points.push_back(self.end);
+        }
+        while (self.points.get(1)).is_some_and(|next| next.index <= log.purged_index) {
+            self.points.pop_front();
+        }
+    }
+
+    /// The bytes of the entries after `index`, rounded up.
+    pub(super) fn bytes_after(&self, index: u64) -> u64 {
+        if index >= self.end.index {
+            return 0;
+        }
+        let earlier = self.points.partition_point(|point| point.index <= index);
+        let before = earlier.checked_sub(1).map_or(0, |n| self.points[n].bytes);
+        self.end.bytes - before
+    }
+
+    /// The last entry after which the log has at least `bytes`; 0 if none is known.
+    pub(super) fn before_bytes(&self, bytes: u64) -> u64 {
+        if bytes == 0 {
+            return self.end.index;
+        }
+        self.last_where(|point| self.end.bytes - point.bytes >= bytes)
+    }
+
+    /// The last entry that is at least `age` old; 0 if none is known.
+    pub(super) fn before_age(&self, age: Duration) -> u64 {
+        self.last_where(|point| self.end.at - point.at >= age)
+    }
+
+    fn last_where(&self, holds: impl Fn(&Point) -> bool) -> u64 {
+        let count = self.points.partition_point(holds);
+        count.checked_sub(1).map_or(0, |n| self.points[n].index)
+    }
+}
+
+/// What others need of the log, and how much of it may be kept for them.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Claims {
+    /// The last entry that every other member has.
+    pub(super) members_have: u64,
+    /// What a member lacks is kept while it is within either bound.
+    pub(super) member_bytes: u64,
+    pub(super) member_age: Duration,
+    /// The last entry that the archive has, and the limit of the rest.
+    pub(super) archive: Option<(u64, u64)>,
+    /// What the disk and the open files allow for any of them.
+    pub(super) room_bytes: u64,
+}
+
+impl Claims {
+    /// The last entry that may be purged.
+    pub(super) fn spared(&self, sizes: &LogSizes) -> u64 {
+        let too_old = sizes
+            .before_bytes(self.member_bytes)
+            .min(sizes.before_age(self.member_age));
+        let by_members = self.members_have.max(too_old);
+        let by_archive = self.archive.map_or(u64::MAX, |(archived, bytes_max)| {
+            archived.max(sizes.before_bytes(bytes_max))
+        });
+        by_members
+            .min(by_archive)
+            .max(sizes.before_bytes(self.room_bytes))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const MIB: u64 = 1 << 20;
+
+    /// A log that has got an entry of 1 MiB in each of 100 seconds.
+    fn sizes() -> LogSizes {
+        let log = |entries: u64| LogStats {
+            last_index: entries,
+            purged_index: 0,
+            committed_index: entries,
+            bytes: entries * MIB,
+            appended_bytes: entries * MIB,
+        };
+        let start = Instant::now();
+        let mut sizes = LogSizes::new(&log(0), MIB, start);
+        for entries in 1..=100 {
+            sizes.record(&log(entries), start + Duration::from_secs(entries));
+        }
+        sizes
+    }
+
+    const NONE: Claims = Claims {
+        members_have: u64::MAX,
+        member_bytes: 10 * MIB,
+        member_age: Duration::from_secs(30),
+        archive: None,
+        room_bytes: u64::MAX,
+    };
+
+    #[test]
+    fn entries_are_kept_for_the_archive_up_to_the_bound() {
+        for (archived, room_mib, spared) in [(3, 500, 90), (97, 500, 97), (3, 5, 95), (97, 0, 100)]
+        {
+            let claims = Claims {
+                archive: Some((archived, 10 * MIB)),
+                room_bytes: room_mib * MIB,
+                ..NONE
+            };
+            assert_eq!(claims.spared(&sizes()), spared);
+        }
+    }
+
+    #[test]
+    fn entries_are_kept_for_a_member_while_they_are_young_or_few() {
+        for (members_have, member_mib, room_mib, spared) in [
+            (95, 10, 500, 95),
+            (5, 10, 500, 70),
+            (5, 50, 500, 50),
+            (5, 10, 20, 80),
+        ] {
+            let claims = Claims {
+                members_have,
+                member_bytes: member_mib * MIB,
+                room_bytes: room_mib * MIB,
+                ..NONE
+            };
+            assert_eq!(claims.spared(&sizes()), spared);
+        }
+    }
+}
