@@ -16,6 +16,7 @@
 //! cargo test ... -- --seed 42 --impatient                   one seed of clients that leave in stalls
 //! cargo test ... -- --seed 42 --overload                    one seed of more writes than fit
 //! cargo test ... -- --seed 42 --timeouts                    one seed of distant and slow members
+//! cargo test ... -- --seed 42 --upkeep                      one seed of checkpoints and delays
 //! cargo test ... -- --seed 42 --leases                      one seed of leaders that lose a lease
 //! ```
 //!
@@ -47,6 +48,7 @@ mod run;
 mod scripts;
 mod shards;
 mod timeouts;
+mod upkeep;
 mod world;
 
 use std::collections::BTreeMap;
@@ -79,7 +81,7 @@ const PIPELINES_EVERY: u64 = 3;
 /// One seed in this many also runs impatient clients.
 const IMPATIENT_EVERY: u64 = 6;
 
-/// One seed in this many also overloads the cluster, and checks what its timeouts allow.
+/// One seed in this many also overloads the cluster, and checks its timeouts and its upkeep.
 const RULES_OF_TIME_EVERY: u64 = 6;
 
 /// One seed in this many also deposes leaders that hold a lease.
@@ -281,7 +283,7 @@ fn all(part: Part) -> ExitCode {
 }
 
 /// The scenarios of a seed, and how often each runs: a second run checks determinism.
-fn scenarios(seed: u64, first: u64) -> [(Scenario, usize); 11] {
+fn scenarios(seed: u64, first: u64) -> [(Scenario, usize); 12] {
     let every = |seeds: u64| usize::from((seed - first).is_multiple_of(seeds));
     // Only even seeds run all workloads, and have five voters in the liveness scenario.
     let is_first_even = seed == first.next_multiple_of(2);
@@ -302,6 +304,7 @@ fn scenarios(seed: u64, first: u64) -> [(Scenario, usize); 11] {
         ),
         (Scenario::Overload, every(RULES_OF_TIME_EVERY)),
         (Scenario::Timeouts, every(RULES_OF_TIME_EVERY)),
+        (Scenario::Upkeep, every(RULES_OF_TIME_EVERY)),
         (Scenario::Leases, every(LEASES_EVERY)),
         (Scenario::Pipelines, every(PIPELINES_EVERY)),
         (Scenario::Scripts, every(SCRIPTS_EVERY)),

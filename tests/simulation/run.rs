@@ -18,7 +18,7 @@ use crate::collections::Collections;
 use crate::net::{MONITOR, Wires};
 use crate::pipelines::PipelineLoad;
 use crate::world::{HAS_LEASES, MEMBERS, World, client_addr, has_leases, name, raft_addr, say};
-use crate::{degraded, impatient, leases, liveness, overload, scripts, shards, timeouts};
+use crate::{degraded, impatient, leases, liveness, overload, scripts, shards, timeouts, upkeep};
 
 const CLIENTS: usize = 4;
 
@@ -337,16 +337,19 @@ pub(crate) enum Scenario {
     Overload,
     /// See [`timeouts`].
     Timeouts,
+    /// See [`upkeep`].
+    Upkeep,
     /// See [`leases`].
     Leases,
 }
 
 impl Scenario {
     /// Each with its command-line option, except the default.
-    pub(crate) const OPTIONS: [(Scenario, &str); 11] = [
+    pub(crate) const OPTIONS: [(Scenario, &str); 12] = [
         (Scenario::Leases, "--leases"),
         (Scenario::Overload, "--overload"),
         (Scenario::Timeouts, "--timeouts"),
+        (Scenario::Upkeep, "--upkeep"),
         (Scenario::Impatient, "--impatient"),
         (Scenario::Degraded, "--degraded"),
         (Scenario::Pipelines, "--pipelines"),
@@ -391,6 +394,7 @@ pub(crate) fn run(seed: u64, scenario: Scenario) -> Result<String, String> {
         Scenario::RandomFaults | Scenario::Pipelines => runtime.block_on(live(seed, scenario)),
         Scenario::Degraded => runtime.block_on(degraded::run(seed)),
         Scenario::Impatient => runtime.block_on(impatient::run(seed)),
+        Scenario::Upkeep => runtime.block_on(upkeep::run(seed)),
         Scenario::Overload => runtime.block_on(overload::run(seed)),
         Scenario::Timeouts => runtime.block_on(timeouts::run(seed)),
         Scenario::Leases => runtime.block_on(leases::run(seed)),

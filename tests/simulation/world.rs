@@ -89,6 +89,7 @@ pub(crate) struct World {
     /// See [`Tasks::job_time`].
     pub(crate) job_time: Duration,
     pub(crate) max_log_bytes: u64,
+    pub(crate) maxmemory: usize,
     pub(crate) write_timeout: Duration,
     /// The members whose election timeout is not the default.
     pub(crate) election_timeouts: BTreeMap<usize, Duration>,
@@ -191,6 +192,8 @@ impl World {
             crashes_with_deltas: 0,
             job_time: Duration::ZERO,
             max_log_bytes: 6000,
+            // The smallest budget, so that checkpoints come all the time.
+            maxmemory: 1,
             write_timeout: Duration::from_secs(5),
             election_timeouts: BTreeMap::new(),
             back: watch::Sender::new(0),
@@ -239,8 +242,7 @@ impl World {
             max_log_bytes: self.max_log_bytes,
             // Small enough that reads cause evictions.
             read_cache_bytes: 4 << 10,
-            // The smallest budget, so that checkpoints come all the time.
-            maxmemory: Some(1),
+            maxmemory: Some(self.maxmemory),
             min_free_bytes: Some(0),
             protected_mode: false,
             read_level: if planted(Plant::LocalReads) {

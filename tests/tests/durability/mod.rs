@@ -12,4 +12,5 @@ pub(crate) mod log_check;
 mod log_format;
 pub(crate) mod memory;
 pub(crate) mod power;
+mod space;
 mod warm_up;

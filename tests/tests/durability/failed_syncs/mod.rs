@@ -9,6 +9,7 @@ use kvd::resp::Reply;
 use kvd_tests::{Node, shared, until};
 
 use self::volume::Volume;
+pub(super) use self::volume::enter_own_mounts;
 
 const LATER_WRITES: usize = 50;
 const EVICTED: &str = "its files are read from the disk";

@@ -95,7 +95,7 @@ impl Drop for Volume {
 
 /// Gives this thread its own mount namespace. Another test's namespace can then hold no copy of the
 /// mount, which would keep its cache alive.
-fn enter_own_mounts() -> bool {
+pub(in crate::durability) fn enter_own_mounts() -> bool {
     #[expect(unsafe_code, reason = "the standard library lacks the call")]
     // SAFETY: the call takes no memory, and leaves the table of descriptors shared.
     let result = unsafe { libc::unshare(libc::CLONE_NEWNS) };
