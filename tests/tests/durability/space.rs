@@ -270,10 +270,13 @@ fn deletions_pass_the_writes_that_wait_for_space_but_scripts_do_not() {
     node.start();
     Load { keys: 400, ..PAGES }.run(&node, 1, |_| {});
     until("the values are in the engine, and the log is gone", || {
-        let fields = ["available_bytes", "reserve_bytes", "bytes"];
-        let known = fields.map(|field| node.info_number(&format!("backend_disk_{field}")));
-        // The rest is the floor and the ballast.
-        known[2] > 20 * MIB && known.iter().sum::<u64>() > 106 * MIB
+        let engine = node.info_number("backend_disk_bytes");
+        let files = allocated_bytes(&node.dir);
+        let free = node.info_number("backend_disk_available_bytes")
+            + node.info_number("backend_disk_reserve_bytes")
+            + node.info_number("raft_disk_floor_bytes");
+        // The ballast and the log's last chunk stay, and the node has measured all that.
+        engine > 20 * MIB && files < engine + 8 * MIB && files + free > 127 * MIB
     });
     // A write needs three times its size. This one fits only without the copy.
     let bytes = (node.info_number("backend_disk_available_bytes") - 6 * MIB) / 3;
