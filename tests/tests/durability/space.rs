@@ -70,7 +70,7 @@ impl Load {
         }
     }
 
-    /// The same at no more than 8 MB a second.
+    /// Writes each key so many times, at no more than 8 MB a second.
     fn run_evenly(self, node: &Node, rounds: usize, mut after: impl FnMut()) {
         let began = Instant::now();
         self.run(node, rounds, |bytes| {
@@ -116,7 +116,8 @@ fn pops_through_a_slow_follower_get_their_jobs_while_the_log_is_purged() {
     let is_done = AtomicBool::new(false);
     thread::scope(|scope| {
         scope.spawn(|| {
-            let (mut producer, mut worker) = (leader.client(), slow.client());
+            let mut producer = leader.client();
+            let mut worker = slow.client();
             for job in (0..).take_while(|_| !is_done.load(Relaxed)) {
                 let job = job.to_string();
                 assert_eq!(producer.call(&["LPUSH", "jobs", &job]), Reply::Int(1));

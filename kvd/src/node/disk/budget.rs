@@ -179,7 +179,7 @@ impl Budget {
         self.after_upkeep().available(extra)
     }
 
-    /// The same if the engine is compacted too; 0 if it will not be.
+    /// The settled space after a compaction; 0 if the engine will not be compacted.
     fn settled_after_compaction(&self, extra: u64) -> u64 {
         let before = self.after_upkeep();
         let engine = self.at_rest.state;

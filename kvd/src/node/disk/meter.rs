@@ -115,7 +115,9 @@ impl DiskGuard {
             let mut was_below = false;
             loop {
                 let began = Instant::now();
-                let (guard, state, log) = (self.clone(), machine.clone(), log.clone());
+                let guard = self.clone();
+                let state = machine.clone();
+                let log = log.clone();
                 env::blocking(workers, move || guard.measure_files(&state, &log)).await;
                 let took = began.elapsed();
                 let is_below = self.is_below();
@@ -177,7 +179,9 @@ impl DiskGuard {
         log: &LogStore,
         workers: &dyn Workers,
     ) {
-        let (guard, machine, log) = (self.clone(), machine.clone(), log.clone());
+        let guard = self.clone();
+        let machine = machine.clone();
+        let log = log.clone();
         env::blocking(workers, move || guard.measure_engine(&machine, &log)).await;
     }
 

@@ -137,7 +137,7 @@ impl JobQueue {
         }
     }
 
-    /// It is notified when a batch arrives in the empty queue, for the task that enforces deadlines.
+    /// Wakes the task that enforces deadlines when a batch arrives in the empty queue.
     pub(super) fn arrival(&self) -> Arc<Notify> {
         self.arrival.clone()
     }

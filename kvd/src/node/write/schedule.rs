@@ -106,7 +106,7 @@ pub(super) enum Decision {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum WaitFor {
     Time(Instant),
-    /// The same, but the wait counts as a stall.
+    /// The throttle or a lack of disk space holds the batches until then.
     Delay(Instant, DebtSource),
     /// A slot of a window is freed.
     FreedSlot,

@@ -261,7 +261,8 @@ impl Compactor {
     }
 
     async fn compact_now(&self, copy_bytes: u64) -> Result<(), String> {
-        let (free, needed) = (self.core.disk.budget().free, space_for_copy(copy_bytes));
+        let free = self.core.disk.budget().free;
+        let needed = space_for_copy(copy_bytes);
         if free < needed {
             return Err(format!(
                 "a copy of the live data needs {needed} bytes and {free} are free; delete keys or \

@@ -42,7 +42,7 @@ fn loaded(log_mib: u64) -> Situation {
     }
 }
 
-/// The same member after its checkpoint.
+/// A sole member that has just made its whole log durable.
 fn checkpointed(log_mib: u64) -> Situation {
     let mut situation = loaded(log_mib);
     situation.log.durable = situation.log.applied;

@@ -381,7 +381,8 @@ impl Backlog {
         self.is_durable.then_some(time)
     }
 
-    /// The same with an empty page cache, and the target. A page is then read once for all its keys.
+    /// The time of a replay with an empty page cache, and the target. A page is then read once for all
+    /// its keys.
     pub(super) fn cold_replay(&self, engine_bytes: u64) -> Option<ColdReplay> {
         const PAGE_BYTES: u64 = 4096;
         let keys = self.status().unsynced.changes as u64;
