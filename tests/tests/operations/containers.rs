@@ -87,9 +87,7 @@ impl Host {
                 &format!("127.0.0.{}:", member + 1),
             );
         }
-        for (usual, port) in [":6379", ":8379", ":19000"].into_iter().zip(self.ports) {
-            word = word.replace(usual, &format!(":{port}"));
-        }
+        word = self.with_free_ports(&word);
         for secrets in ["/run/secrets", "/etc/kvd"] {
             word = word.replace(secrets, text(self.root.path()));
         }
@@ -98,6 +96,17 @@ impl Host {
             word = word.replace(volume, text(&self.path(n, volume)));
         }
         word
+    }
+
+    /// Replaces each port once, since a free port may be 19000 too.
+    fn with_free_ports(&self, word: &str) -> String {
+        let replace = |part: &str| {
+            let mut ports = ["6379", "8379", "19000"].into_iter().zip(self.ports);
+            ports
+                .find_map(|(usual, port)| Some(format!("{port}{}", part.strip_prefix(usual)?)))
+                .unwrap_or_else(|| part.to_owned())
+        };
+        Vec::from_iter(word.split(':').map(replace)).join(":")
     }
 
     fn command(&self, n: usize, args: &[&str]) -> Command {
@@ -128,6 +137,14 @@ impl Host {
         let output = self.exec(n, args);
         assert!(output.status.success(), "{args:?}: {output:?}");
     }
+}
+
+#[test]
+fn a_free_port_may_be_one_of_the_usual_ones() {
+    let mut host = Host::new();
+    host.ports = [19000, 19001, 19002];
+    let addresses = host.localize(0, "0.0.0.0:6379,kvd-1:19000");
+    assert_eq!(addresses, "127.0.0.1:19000,127.0.0.2:19002");
 }
 
 #[test]
