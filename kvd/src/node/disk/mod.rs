@@ -17,7 +17,7 @@ mod meter;
 
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Mutex, MutexGuard, Weak};
+use std::sync::{Arc, Mutex, MutexGuard, Weak};
 use std::time::Duration;
 
 use kvd_core::command::{self, Flags};
@@ -51,6 +51,9 @@ pub(in crate::node) enum FilePhase {
 /// The free space assumed on a file system that reports none.
 const UNKNOWN_FREE: u64 = i64::MAX as u64;
 
+/// A write's wait for room. The wait ends when this is dropped.
+pub(in crate::node) struct RoomWait;
+
 /// Admits log entries against a [`Budget`] that background tasks keep up to date.
 pub(in crate::node) struct DiskGuard {
     dir: PathBuf,
@@ -61,8 +64,8 @@ pub(in crate::node) struct DiskGuard {
     /// The files take memory, so a write that does not fit may end the process instead of failing.
     pub(in crate::node) is_in_memory: bool,
     meter: Mutex<MeterState>,
-    /// Whether a write waits for room.
-    awaited: watch::Sender<bool>,
+    /// The wait of the largest write that lacks room.
+    wait: watch::Sender<Option<Weak<RoomWait>>>,
     upkeep_wanted: Notify,
     refusals: Throttle,
 }
@@ -91,7 +94,7 @@ impl DiskGuard {
             below: AtomicBool::new(false),
             is_in_memory: env::is_in_memory(dir),
             meter: Mutex::default(),
-            awaited: watch::Sender::new(false),
+            wait: watch::Sender::new(None),
             upkeep_wanted: Notify::new(),
             refusals: Throttle::new(1),
         };
@@ -160,38 +163,41 @@ impl DiskGuard {
     }
 
     /// Asks the upkeep to make room for a write that fits [later](SpaceVerdict::Later).
-    pub(in crate::node) fn await_room(&self, bytes: usize) {
+    pub(in crate::node) fn await_room(&self, bytes: usize) -> Arc<RoomWait> {
+        let wait = Arc::new(RoomWait);
         let mut budget = self.lock();
-        budget.awaited = budget.awaited.max(Some(bytes as u64));
-        self.awaited.send_replace(true);
+        if budget.awaited <= Some(bytes as u64) {
+            budget.awaited = Some(bytes as u64);
+            self.wait.send_replace(Some(Arc::downgrade(&wait)));
+        }
         self.upkeep_wanted.notify_one();
+        wait
     }
 
     /// Whether that write still has to wait.
     pub(in crate::node) fn is_awaited(&self) -> bool {
-        if !self.awaited.current() {
+        if self.wait.current().is_none() {
             return false;
         }
         let mut budget = self.lock();
-        let waits = |bytes| budget.verdict(bytes) == SpaceVerdict::Later;
-        let is_awaited = budget.awaited.is_some_and(waits);
-        if !is_awaited {
-            if budget
-                .awaited
-                .take()
-                .is_some_and(|bytes| budget.verdict(bytes) == SpaceVerdict::Fits)
-            {
-                budget.lacked_for = Duration::ZERO;
-            }
-            self.awaited.send_replace(false);
+        let is_queued = self
+            .wait
+            .current()
+            .is_some_and(|wait| wait.strong_count() > 0);
+        match budget.awaited.map(|bytes| budget.verdict(bytes)) {
+            Some(SpaceVerdict::Later) if is_queued => return true,
+            Some(SpaceVerdict::Fits) => budget.lacked_for = Duration::ZERO,
+            Some(SpaceVerdict::Later | SpaceVerdict::Never) | None => {}
         }
-        is_awaited
+        budget.awaited = None;
+        self.wait.send_replace(None);
+        false
     }
 
     /// Waits until a write waits for room.
     pub(in crate::node) async fn until_awaited(&self) {
         // `self` keeps the sender alive, so this cannot fail.
-        drop(self.awaited.subscribe().wait_for(|awaited| *awaited).await);
+        drop(self.wait.subscribe().wait_for(Option::is_some).await);
     }
 
     /// Waits until the upkeep should look at a short disk again. Only the upkeep may wait here.
@@ -291,6 +297,21 @@ pub(in crate::node) fn grows(group: &Group) -> bool {
 mod tests {
     use super::*;
     use crate::raft::fixtures::group;
+
+    #[test]
+    fn a_wait_for_room_ends_with_its_write() {
+        let temp = tempfile::tempdir().unwrap();
+        let guard = DiskGuard::new(temp.path(), temp.path().join("engine"), Some(16 << 20));
+        guard.lock().free = 20 << 20;
+        guard.lock().transient = 100 << 20;
+        assert_eq!(guard.admit(10 << 20), SpaceVerdict::Later);
+        let large = guard.await_room(10 << 20);
+        drop(guard.await_room(5 << 20));
+        assert!(guard.is_awaited());
+        drop(large);
+        assert!(!guard.is_awaited());
+        assert!(!guard.is_short());
+    }
 
     #[test]
     fn removals_do_not_grow_the_data() {

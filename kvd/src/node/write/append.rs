@@ -221,12 +221,12 @@ impl Appender {
         let mut admitted = Vec::with_capacity(jobs.len());
         let mut later = Vec::new();
         let mut refused = Vec::new();
-        for job in jobs {
+        for mut job in jobs {
             let bytes = job.group.bytes();
             match self.core.disk.admit(bytes) {
                 SpaceVerdict::Fits => admitted.push(job),
                 SpaceVerdict::Later if !Eligible::BookkeepingAndDeletions.includes(&job) => {
-                    self.core.disk.await_room(bytes);
+                    job.room_wait = Some(self.core.disk.await_room(bytes));
                     later.push(job);
                 }
                 SpaceVerdict::Never if job.grows() => {

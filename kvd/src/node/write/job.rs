@@ -1,6 +1,6 @@
 //! A command batch on its way into the log, and what can become of it.
 
-use std::sync::OnceLock;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use kvd_core::resp::Reply;
@@ -9,7 +9,7 @@ use tokio::time::Instant;
 
 use crate::admission::{Ticket, WorkClass};
 use crate::metrics::command_times::CommandTimes;
-use crate::node::disk;
+use crate::node::disk::{self, RoomWait};
 use crate::node::messages::BatchResult;
 use crate::raft::apply::costs::BatchKind;
 use crate::raft::apply::entries::batch::{META_INDEX, META_SHARD};
@@ -81,6 +81,8 @@ pub(super) struct Job {
     pub(super) blocks_follower: bool,
     /// The hold has been started again after a long wait on the leader.
     pub(super) is_renewed: bool,
+    /// Set once the disk has lacked room for it.
+    pub(super) room_wait: Option<Arc<RoomWait>>,
     pub(super) done: oneshot::Sender<Outcome>,
 }
 
@@ -110,6 +112,7 @@ impl Job {
             shares_response: false,
             blocks_follower: false,
             is_renewed: false,
+            room_wait: None,
             done,
         };
         (job, outcome)
