@@ -147,6 +147,29 @@ fn pops_through_a_slow_follower_get_their_jobs_while_the_log_is_purged() {
 }
 
 #[test]
+fn the_log_that_is_kept_for_a_member_outlasts_restarts_of_the_others() {
+    let _shared = shared();
+    let temp = tempfile::tempdir().unwrap();
+    let mut nodes = ["node0", "node1", "node2"].map(|name| Node::new(temp.path(), name, "redb"));
+    join(&mut nodes);
+    transfer_leadership(&nodes, 0);
+    nodes[2].kill();
+    PAGES.run(&nodes[0], 4, |_| {});
+    for node in &nodes[..2] {
+        until("the values are in the engine", || {
+            node.info_number("backend_durable_behind") == 0
+        });
+    }
+    for n in [1, 0, 1, 0] {
+        nodes[n].kill();
+        nodes[n].start();
+    }
+    nodes[2].start();
+    assert_equal_replicas(&nodes);
+    assert_eq!(nodes[2].info_number("raft_snapshots_installed"), 0);
+}
+
+#[test]
 fn rewrites_on_a_small_volume_slow_down_instead_of_being_refused() {
     let _shared = shared();
     for backend in ["redb", "fjall"] {

@@ -215,19 +215,19 @@ impl<'a> Survey<'a> {
         if members.is_empty() {
             return 0;
         }
+        let purged = self.core.log.stats().purged_index;
         let has = |id: NodeId| {
             let report = self.core.board.report_of(id, Duration::MAX);
             let applied = report.and_then(|report| report.fitness.applied);
-            applied.max(matched.get(&id).copied()).unwrap_or(0)
+            let index = applied.max(matched.get(&id).copied()).unwrap_or(0);
+            // A member that has just restarted has more in its log than it has applied.
+            let is_long_down = self.core.board.report_of(id, MEMBER_AGE).is_none();
+            let needs_snapshot = is_long_down && (1..purged).contains(&index);
+            (!needs_snapshot).then_some(index)
         };
-        // A member that is known to lack a purged entry needs a snapshot anyway.
-        let purged = self.core.log.stats().purged_index;
         let others = members.iter().filter(|(id, _)| *id != self.core.id);
-        others
-            .map(|(id, _)| has(*id))
-            .filter(|index| *index == 0 || *index >= purged)
-            .min()
-            .unwrap_or(u64::MAX)
+        let indexes = others.filter_map(|(id, _)| has(*id));
+        indexes.min().unwrap_or(u64::MAX)
     }
 
     /// Each follower's match index; none unless this node leads.
