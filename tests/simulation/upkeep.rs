@@ -32,7 +32,7 @@ const ENGINE_TIME: Duration = Duration::from_secs(2);
 const BUDGET_BYTES: usize = 64 << 20;
 
 /// The writers that close their connection without waiting, and what they write.
-const CLOSING_WRITERS: usize = 500;
+const CLOSING_WRITERS: usize = 1000;
 const VALUE_BYTES: usize = 200_000;
 
 pub(crate) async fn run(seed: u64) -> Result<String, String> {
@@ -49,7 +49,7 @@ pub(crate) async fn run(seed: u64) -> Result<String, String> {
         checkpoint_only_when_idle(&world).await?;
         restart_without_snapshot(&mut world).await?;
         ignore_one_slow_engine(&world).await?;
-        delay_writes_for_a_slow_engine(&world).await
+        keep_delayed_writes_of_closed_connections(&world).await
     };
     let checked = checked.await;
     checked.map_err(|error| format!("{error}; {}", world.statuses()))?;
@@ -158,14 +158,14 @@ async fn ignore_one_slow_engine(world: &World) -> Result<(), String> {
 }
 
 /// The writes of closed connections queue for many seconds, as they would in an overload.
-async fn delay_writes_for_a_slow_engine(world: &World) -> Result<(), String> {
+async fn keep_delayed_writes_of_closed_connections(world: &World) -> Result<(), String> {
     lead(world, 0).await?;
     let net = world.wires.at(ADMIN);
     succeed(&net, &client_addr(0), &["FLUSHALL"]).await?;
     world.delay_engine(0, ENGINE_TIME);
     let value = "x".repeat(VALUE_BYTES);
     let writers = (0..CLOSING_WRITERS).map(async |n| {
-        sleep(Duration::from_millis(20) * n as u32).await;
+        sleep(Duration::from_millis(12) * n as u32).await;
         let mut client = Client::connect(&net, &client_addr(n % 2)).await?;
         client
             .send(&request(&["SET", &n.to_string(), &value]))
