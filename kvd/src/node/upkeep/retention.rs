@@ -1,5 +1,5 @@
-//! Bounds the part of the log that a member keeps for others: for the archive, and for members that
-//! lag or are down.
+//! Bounds the part of the log that a member keeps for others: for the archive, for snapshot transfers,
+//! and for members that lag or are down.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -126,14 +126,40 @@ impl Claims {
     }
 }
 
+/// Measures how much the log has grown while snapshot transfers hold it.
+///
+/// A hold begins at the last checkpoint. The log since then may be longer than a hold's bound, and is
+/// on the disk anyway, so it does not count.
+#[derive(Default)]
+pub(super) struct HeldGrowth {
+    /// The end of the log when the holds were first seen.
+    began_at: Option<u64>,
+}
+
+impl HeldGrowth {
+    /// `held_from` is the last entry that the holds can spare, if there are any.
+    pub(super) fn measure(&mut self, held_from: Option<u64>, sizes: &LogSizes) -> u64 {
+        let Some(held_from) = held_from else {
+            self.began_at = None;
+            return 0;
+        };
+        let began_at = *self.began_at.get_or_insert(sizes.end.index);
+        sizes.bytes_after(held_from.max(began_at))
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
 
     const MIB: u64 = 1 << 20;
 
-    /// A log that has got an entry of 1 MiB in each of 100 seconds.
     fn sizes() -> LogSizes {
+        sizes_after(100)
+    }
+
+    /// A log that has got an entry of 1 MiB in each of so many seconds.
+    fn sizes_after(seconds: u64) -> LogSizes {
         let log = |entries: u64| LogStats {
             last_index: entries,
             purged_index: 0,
@@ -143,7 +169,7 @@ mod tests {
         };
         let start = Instant::now();
         let mut sizes = LogSizes::new(&log(0), MIB, start);
-        for entries in 1..=100 {
+        for entries in 1..=seconds {
             sizes.record(&log(entries), start + Duration::from_secs(entries));
         }
         sizes
@@ -167,6 +193,20 @@ mod tests {
                 ..NONE
             };
             assert_eq!(claims.spared(&sizes()), spared);
+        }
+    }
+
+    #[test]
+    fn a_hold_is_charged_only_for_the_entries_since_it_began() {
+        let mut growth = HeldGrowth::default();
+        for (held_from, entries, mib) in [
+            (Some(5), 100, 0),
+            (Some(5), 130, 30),
+            (Some(120), 130, 10),
+            (None, 140, 0),
+            (Some(5), 150, 0),
+        ] {
+            assert_eq!(growth.measure(held_from, &sizes_after(entries)), mib * MIB);
         }
     }
 

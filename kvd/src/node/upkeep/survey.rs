@@ -12,7 +12,7 @@ use tokio::time::Instant;
 use super::archive::Archiver;
 use super::compaction::Compactor;
 use super::plan::{EngineSituation, LogSituation, MergeNeed, Situation, TurnState};
-use super::retention::{Claims, LogSizes};
+use super::retention::{Claims, HeldGrowth, LogSizes};
 use crate::config::LOG_BYTES;
 use crate::env::{DescriptorBudget, Watched as _};
 use crate::node::core::{CAUGHT_UP_LAG_MAX, Core};
@@ -40,6 +40,7 @@ pub(super) struct Survey<'a> {
     compactor: &'a Compactor,
     archiver: Option<&'a Archiver>,
     sizes: LogSizes,
+    held_growth: HeldGrowth,
     checkpoint_at: Instant,
     next_merge_at: Instant,
     /// The last purge. Raft may put it off while it sends the entries.
@@ -59,6 +60,7 @@ impl<'a> Survey<'a> {
             compactor,
             archiver,
             sizes: LogSizes::new(&core.log.stats(), core.settings.max_log_bytes, now),
+            held_growth: HeldGrowth::default(),
             checkpoint_at: now,
             next_merge_at: now,
             purged: 0,
@@ -142,7 +144,7 @@ impl<'a> Survey<'a> {
         }
     }
 
-    fn log(&self, stats: &LogStats, disk: &Budget) -> LogSituation {
+    fn log(&mut self, stats: &LogStats, disk: &Budget) -> LogSituation {
         let machine = &self.core.machine;
         let applied = machine.progress().current().index;
         let durable = machine.durable().map_or(0, |position| position.index());
@@ -178,7 +180,7 @@ impl<'a> Survey<'a> {
     }
 
     /// The last entry that other members, snapshot transfers and the archive can spare.
-    fn spared(&self, disk: &Budget) -> u64 {
+    fn spared(&mut self, disk: &Budget) -> u64 {
         let matched = self.matched();
         let member_bytes = self.core.settings.max_log_bytes;
         let room_bytes = disk.room_for_kept_log();
@@ -197,12 +199,14 @@ impl<'a> Survey<'a> {
             room_bytes: room_bytes.min(open_bytes_max().max(member_bytes)),
         };
         let spared = claims.spared(&self.sizes);
-        let Some(held_from) = self.core.log.held_from(&matched, CAUGHT_UP_LAG_MAX) else {
+        let held_from = self.core.log.held_from(&matched, CAUGHT_UP_LAG_MAX);
+        let held_bytes = self.held_growth.measure(held_from, &self.sizes);
+        let Some(held_from) = held_from else {
             return spared;
         };
-        let held_bytes_max = HELD_LOGS_MAX.saturating_mul(member_bytes);
-        if room_bytes == 0 || held_from < self.sizes.before_bytes(held_bytes_max) {
+        if room_bytes == 0 || held_bytes > HELD_LOGS_MAX.saturating_mul(member_bytes) {
             self.core.log.give_up_holds();
+            self.held_growth = HeldGrowth::default();
             return spared;
         }
         spared.min(held_from)
