@@ -13,9 +13,11 @@ use crate::dialogue::{Dialogue as _, shown};
 const SLOW: Duration = Duration::from_millis(200);
 
 /// Computes for a little more than [`SLOW`]. With a key, it then writes.
+///
+/// Each TIME is at least a microsecond after the last, so a loop of nothing else would end early.
 const SCRIPT: &str = "\"local function now() local t = redis.call('time') \
-    return t[1] * 1e3 + t[2] / 1e3 end local over = now() + 210 while now() < over do end \
-    return KEYS[1] and redis.call('set', KEYS[1], 1) or 0\"";
+    return t[1] * 1e3 + t[2] / 1e3 end local over = now() + 210 while now() < over do \
+    for _ = 1, 1000 do end end return KEYS[1] and redis.call('set', KEYS[1], 1) or 0\"";
 
 fn node(root: &Path, name: &str) -> Node {
     let threshold = SLOW.as_micros().to_string();

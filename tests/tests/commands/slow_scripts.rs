@@ -11,10 +11,11 @@ use crate::dialogue::{Dialogue as _, shown};
 
 const ENDLESS: &str = r#"EVAL "redis.call('set', 'lost', 1) while true do end" 0"#;
 
-/// Runs for `ARGV[1]` milliseconds.
+/// Runs for `ARGV[1]` milliseconds. Without the inner loop, TIME could run ahead of the clock.
 const SLOW: &str =
     "local function now() local t = redis.call('time') return t[1] * 1e3 + t[2] / 1e3 end
-    local over = now() + ARGV[1] while now() < over do end return redis.call('incr', 'runs')";
+    local over = now() + ARGV[1] while now() < over do for _ = 1, 1000 do end end
+    return redis.call('incr', 'runs')";
 
 fn until_busy(client: &mut Client) {
     until("writes get BUSY", || {
