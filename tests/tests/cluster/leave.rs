@@ -140,12 +140,22 @@ fn an_interrupted_leave_does_not_remove_a_new_member_of_the_same_name() {
     assert_eq!(admin.call(&["LEAVE", &name(out)]), Reply::Ok);
 }
 
+/// JOIN does not wait for this. Until then, the node takes its absence for a JOIN that has yet to come.
+fn await_own_membership(node: &Node) {
+    until("the node has stored that it is a member", || {
+        let identity = std::fs::read(node.dir.join("NODE")).unwrap();
+        let identity: serde_json::Value = serde_json::from_slice(&identity).unwrap();
+        identity["member"] == true
+    });
+}
+
 #[test]
 fn a_member_removed_while_down_learns_it_on_restart() {
     let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
     let mut nodes = cluster(temp.path(), &["redb", "redb", "redb"]);
     assert_eq!(nodes[0].client().call(&["SET", "a", "1"]), Reply::Ok);
+    await_own_membership(&nodes[2]);
     nodes[2].kill();
     assert_eq!(nodes[0].client().call(&["LEAVE", "node2"]), Reply::Ok);
     nodes[2].start();
@@ -175,6 +185,7 @@ fn a_member_removed_while_unreachable_learns_it_on_return() {
         nodes[0].client().call(&["RAFT.TRANSFER_LEADER", "node0"]),
         Reply::Ok
     );
+    await_own_membership(&nodes[2]);
     nodes[2].pause();
     assert_eq!(nodes[0].client().call(&["LEAVE", "node2"]), Reply::Ok);
     nodes[2].resume();
