@@ -126,10 +126,17 @@ impl Claims {
     }
 }
 
-/// Measures how much the log has grown while snapshot transfers hold it.
-///
-/// A hold begins at the last checkpoint. The log since then may be longer than a hold's bound, and is
-/// on the disk anyway, so it does not count.
+/// How much of the log snapshot transfers may hold.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct HoldBounds {
+    /// For the entries since the holds began. A hold reaches back to the last checkpoint, but the log
+    /// since then is on the disk anyway, and may be longer than this.
+    pub(super) growth_bytes: u64,
+    /// For all held entries, because their files are open.
+    pub(super) open_bytes: u64,
+}
+
+/// Follows the growth of the log while snapshot transfers hold it. Holds that overlap count as one.
 #[derive(Default)]
 pub(super) struct HeldGrowth {
     /// The end of the log when the holds were first seen.
@@ -137,14 +144,25 @@ pub(super) struct HeldGrowth {
 }
 
 impl HeldGrowth {
-    /// `held_from` is the last entry that the holds can spare, if there are any.
-    pub(super) fn measure(&mut self, held_from: Option<u64>, sizes: &LogSizes) -> u64 {
+    /// Whether the holds must be given up. `held_from` is the last entry that they can spare, if there
+    /// are any.
+    pub(super) fn exceeds(
+        &mut self,
+        bounds: HoldBounds,
+        held_from: Option<u64>,
+        sizes: &LogSizes,
+    ) -> bool {
+        let began_at = self.began_at.take().unwrap_or(sizes.end.index);
         let Some(held_from) = held_from else {
-            self.began_at = None;
-            return 0;
+            return false;
         };
-        let began_at = *self.began_at.get_or_insert(sizes.end.index);
-        sizes.bytes_after(held_from.max(began_at))
+        if sizes.bytes_after(held_from.max(began_at)) > bounds.growth_bytes
+            || sizes.bytes_after(held_from) > bounds.open_bytes
+        {
+            return true;
+        }
+        self.began_at = Some(began_at);
+        false
     }
 }
 
@@ -196,18 +214,34 @@ mod tests {
         }
     }
 
+    const HOLD_BOUNDS: HoldBounds = HoldBounds {
+        growth_bytes: 20 * MIB,
+        open_bytes: 200 * MIB,
+    };
+
     #[test]
     fn a_hold_is_charged_only_for_the_entries_since_it_began() {
         let mut growth = HeldGrowth::default();
-        for (held_from, entries, mib) in [
-            (Some(5), 100, 0),
-            (Some(5), 130, 30),
-            (Some(120), 130, 10),
-            (None, 140, 0),
-            (Some(5), 150, 0),
+        for (held_from, entries, is_given_up) in [
+            (Some(5), 100, false),
+            (Some(5), 120, false),
+            (Some(5), 121, true),
+            // The next hold begins anew, and is not charged for what its member has received.
+            (Some(5), 130, false),
+            (Some(145), 160, false),
+            (None, 170, false),
+            (Some(5), 180, false),
         ] {
-            assert_eq!(growth.measure(held_from, &sizes_after(entries)), mib * MIB);
+            let exceeds = growth.exceeds(HOLD_BOUNDS, held_from, &sizes_after(entries));
+            assert_eq!(exceeds, is_given_up, "at {entries} entries");
         }
+    }
+
+    #[test]
+    fn a_hold_ends_before_the_log_has_too_many_open_files() {
+        let mut growth = HeldGrowth::default();
+        assert!(!growth.exceeds(HOLD_BOUNDS, Some(5), &sizes_after(205)));
+        assert!(growth.exceeds(HOLD_BOUNDS, Some(5), &sizes_after(206)));
     }
 
     #[test]

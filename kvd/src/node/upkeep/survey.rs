@@ -12,7 +12,7 @@ use tokio::time::Instant;
 use super::archive::Archiver;
 use super::compaction::Compactor;
 use super::plan::{EngineSituation, LogSituation, MergeNeed, Situation, TurnState};
-use super::retention::{Claims, HeldGrowth, LogSizes};
+use super::retention::{Claims, HeldGrowth, HoldBounds, LogSizes};
 use crate::config::LOG_BYTES;
 use crate::env::{DescriptorBudget, Watched as _};
 use crate::node::core::{CAUGHT_UP_LAG_MAX, Core};
@@ -200,16 +200,17 @@ impl<'a> Survey<'a> {
         };
         let spared = claims.spared(&self.sizes);
         let held_from = self.core.log.held_from(&matched, CAUGHT_UP_LAG_MAX);
-        let held_bytes = self.held_growth.measure(held_from, &self.sizes);
-        let Some(held_from) = held_from else {
-            return spared;
+        let growth_bytes = HELD_LOGS_MAX.saturating_mul(member_bytes);
+        let bounds = HoldBounds {
+            growth_bytes,
+            // The descriptors that are reserved for the log cover either size.
+            open_bytes: growth_bytes.max(2 * open_bytes_max()),
         };
-        if room_bytes == 0 || held_bytes > HELD_LOGS_MAX.saturating_mul(member_bytes) {
+        if self.held_growth.exceeds(bounds, held_from, &self.sizes) || room_bytes == 0 {
             self.core.log.give_up_holds();
-            self.held_growth = HeldGrowth::default();
             return spared;
         }
-        spared.min(held_from)
+        held_from.map_or(spared, |held_from| spared.min(held_from))
     }
 
     /// A follower may lead next, so it keeps entries too. It knows the others only by their reports.

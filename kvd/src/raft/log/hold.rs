@@ -18,8 +18,8 @@ use crate::raft::types::NodeId;
 /// block purging for long.
 pub const HELD_TIME_MAX: Duration = Duration::from_secs(600);
 
-/// While held, the log may grow to this multiple of its usual limit. Startup reads the whole log,
-/// so this also bounds startup time.
+/// While held, the log may grow by this multiple of `--max-log-bytes`. Startup reads the whole log,
+/// so this also bounds what a hold adds to the startup time.
 pub const HELD_LOGS_MAX: u64 = 16;
 
 struct Held {

@@ -47,8 +47,8 @@ pub(crate) use scan::{Scanned, scan_of};
 pub(crate) use store::CHUNKS;
 pub use store::{LogStats, LogStore, OnFatal};
 
-/// The most chunk files that a log with this purge threshold keeps open, while it is held for a
-/// lagging member.
+/// The descriptors to reserve for the chunk files of a log with this purge threshold. They cover a
+/// hold for a snapshot transfer.
 pub(crate) fn open_files_max(log_bytes_max: u64) -> usize {
     let bytes = log_bytes_max.saturating_mul(HELD_LOGS_MAX + 1);
     usize::try_from(bytes.div_ceil(files::CHUNK_BYTES)).unwrap_or(usize::MAX)
