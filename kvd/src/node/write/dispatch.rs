@@ -110,6 +110,7 @@ impl Dispatcher {
         let queued = situation.queue.batches;
         situation.leader = Some(LeaderSituation {
             is_sole_voter: self.core.alone().is_some(),
+            eligible,
             callers: self.callers.recent(queued),
             linger,
             script_times: self.scripts.pipeline().times(),

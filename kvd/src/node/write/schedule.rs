@@ -18,6 +18,7 @@ use tokio::time::Instant;
 use super::callers::RecentCallers;
 use super::distance::CommitDelays;
 use super::flight::{FlightShare, Windows};
+use super::job::Eligible;
 use super::pipeline::ScriptTimes;
 use super::{ENTRY_BYTES_MAX, RETRY_AFTER};
 use crate::raft::apply::throttle::DebtSource;
@@ -52,6 +53,7 @@ pub(super) struct Situation {
 #[derive(Debug, Clone, Copy)]
 pub(super) struct LeaderSituation {
     pub(super) is_sole_voter: bool,
+    pub(super) eligible: Eligible,
     pub(super) callers: RecentCallers,
     /// The linger of the previous decision.
     pub(super) linger: Option<Linger>,
@@ -162,7 +164,9 @@ pub(super) fn decide(situation: &Situation) -> Decision {
     {
         return Decision::Wait(WaitFor::Time(last_sent + spacing));
     }
+    // While clients' batches are delayed, none of them could join this entry.
     if let Some(leader) = leader
+        && leader.eligible == Eligible::All
         && share == FlightShare::Usual
         && let Some(linger) = linger(situation, &leader)
     {

@@ -29,6 +29,7 @@ fn on_leader() -> Situation {
         delays: CommitDelays::default(),
         leader: Some(LeaderSituation {
             is_sole_voter: false,
+            eligible: Eligible::All,
             callers: Callers::default().recent(1),
             linger: None,
             script_times: None,
@@ -142,6 +143,22 @@ fn scripts_start_early_only_if_they_take_about_as_long_as_a_commit() {
         situation.queue.has_scripts = has_scripts;
         situation.queue.commands = commands;
         assert_eq!(decide(&situation) == Decision::StartScripts, starts);
+    }
+}
+
+#[test]
+fn a_batch_that_passes_a_delay_does_not_linger_for_the_delayed_ones() {
+    let mut situation = on_leader();
+    leader_of(&mut situation).callers.expected = 10;
+    let Decision::Wait(WaitFor::Callers(linger)) = decide(&situation) else {
+        panic!("an entry lingers for recent callers");
+    };
+    for eligible in [Eligible::Bookkeeping, Eligible::BookkeepingAndDeletions] {
+        for running in [None, Some(linger)] {
+            leader_of(&mut situation).eligible = eligible;
+            leader_of(&mut situation).linger = running;
+            assert_eq!(decide(&situation), Decision::Send(FlightShare::Usual));
+        }
     }
 }
 
