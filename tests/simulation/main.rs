@@ -93,6 +93,9 @@ const PLANTED_SEEDS: u64 = 200;
 /// A run takes seconds, so one that takes this long has hung.
 const RUN_TIME: Duration = Duration::from_secs(300);
 
+/// How the report of such a run begins.
+const HANGS: &str = "it hangs";
+
 /// An odd and an even seed, which run different workloads.
 const SHORT_SEEDS: u64 = 2;
 
@@ -347,6 +350,11 @@ fn find_planted(threads: usize) -> Vec<&'static str> {
                         .find_map(|seed| Some((seed, child(seed, scenario, Some(name)).err()?)));
                     match shown {
                         None => missed.lock().unwrap().push(*name),
+                        // No injected bug stops the simulated clock, so this is a real one.
+                        Some((seed, said)) if said.starts_with(HANGS) => {
+                            println!("seed {seed}, with the injected bug {name}: {said}");
+                            missed.lock().unwrap().push(*name);
+                        }
                         Some((seed, said)) => {
                             let line = said.lines().next().unwrap_or("it fails");
                             let line: String = line.chars().take(120).collect();
@@ -400,7 +408,7 @@ fn child(seed: u64, scenario: Scenario, plant: Option<&str>) -> Result<String, S
     match status {
         Some(status) if status.success() => Ok(out.trim().to_owned()),
         Some(_) => Err(err.trim().to_owned()),
-        None => Err(format!("it hangs: {}", err.trim())),
+        None => Err(format!("{HANGS}: {}", err.trim())),
     }
 }
 
