@@ -27,7 +27,7 @@ install_debian_packages() {
 install_test_programs() {
     local pairs=(
         make:make shellcheck:shellcheck redis-server:redis-server redis-benchmark:redis-tools
-        node:nodejs npm:npm sidekiq:ruby-sidekiq rubocop:rubocop luacheck:lua-check
+        sidekiq:ruby-sidekiq rubocop:rubocop luacheck:lua-check
         chromium:chromium openssl:openssl prometheus:prometheus ip:iproute2
         /usr/include/fuse3/fuse.h:libfuse3-dev mkfs.ext4:e2fsprogs
     )

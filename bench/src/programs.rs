@@ -49,13 +49,14 @@ fn cargo(args: &[&str]) -> Command {
 
 /// Installs the missing programs from Debian's packages. `redis` stands for its server and OpenSSL.
 pub(crate) fn install(redis: bool, etcd: bool, node: bool) -> Result<()> {
+    if node {
+        require_node()?;
+    }
     let programs = [
         (redis, REDIS, "redis-server"),
         (true, "redis-benchmark", "redis-tools"),
         (redis, "openssl", "openssl"),
         (etcd, "etcd", "etcd-server"),
-        (node, "node", "nodejs"),
-        (node, "npm", "npm"),
     ];
     let missing: Vec<&str> = programs
         .into_iter()
@@ -81,6 +82,17 @@ pub(crate) fn install(redis: bool, etcd: bool, node: bool) -> Result<()> {
             .with_context(|| format!("install {}: there is no apt-get here", missing.join(", ")))?;
         ensure!(status.success(), "apt-get {} exited with {status}", args[0]);
     }
+    Ok(())
+}
+
+/// Debian's Node.js is too old, so it is not installed.
+fn require_node() -> Result<()> {
+    let major = first_line("node", &["--print", "parseInt(process.versions.node)"])
+        .and_then(|line| line.parse::<u32>().ok());
+    ensure!(
+        major.is_some_and(|major| major >= 26),
+        "these rows need Node.js 26 or later"
+    );
     Ok(())
 }
 

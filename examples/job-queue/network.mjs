@@ -41,7 +41,9 @@ export class Network {
     const port = await freePort();
     const server = net.createServer({ noDelay: true }, (caller) => {
       caller.on("error", () => caller.destroy());
-      caller.once("data", (greeting) => this.#connect(caller, greeting, route));
+      caller.once("data", (/** @type {Buffer} */ greeting) =>
+        this.#connect(caller, greeting, route),
+      );
     });
     await once(server.listen(port, HOST).unref(), "listening");
     return port;

@@ -39,10 +39,9 @@ async function main() {
   await Promise.all([queue.waitUntilReady(), worker.waitUntilReady()]);
 
   let [submitted, completed] = [0, 0];
-  const allCompleted = new Promise((resolve) => {
-    worker.on("completed", () => {
-      if (++completed === jobs) resolve(undefined);
-    });
+  const { promise: allCompleted, resolve } = Promise.withResolvers();
+  worker.on("completed", () => {
+    if (++completed === jobs) resolve(undefined);
   });
   const produce = async () => {
     while (submitted++ < jobs) await queue.add("job", { payload }, { removeOnComplete: true });
