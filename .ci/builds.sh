@@ -13,7 +13,7 @@ build_jemalloc() {
 # The other builds link the jemalloc of the release profile, instead of compiling it again.
 share_jemalloc() {
     # shellcheck disable=SC2154 # tools.sh sets it.
-    local built=("$target"/release/build/tikv-jemalloc-sys-*/out/lib/libjemalloc_pic.a)
+    local built=("$target"/release/build/tikv-jemalloc-sys/*/out/lib/libjemalloc_pic.a)
     [ ! -f "${built[0]}" ] || export JEMALLOC_OVERRIDE=${built[0]}
 }
 

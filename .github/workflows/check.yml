@@ -21,7 +21,7 @@ jobs:
     timeout-minutes: 180
     container:
       # The interop tests compare replies with Debian 12's Redis 7.0.
-      image: rust:1.95.0-bookworm
+      image: rust:1.100.1-bookworm
       # The chaos test mounts a tmpfs, and one test needs a loopback with IPv6.
       options: >-
         --init --cap-add SYS_ADMIN --cap-add SYS_PTRACE --security-opt apparmor=unconfined
@@ -34,7 +34,7 @@ jobs:
           persist-credentials: false
       - uses: actions/setup-node@v4
         with:
-          node-version: 20
+          node-version: 26
       - uses: mamba-org/setup-micromamba@v2
         with:
           init-shell: none

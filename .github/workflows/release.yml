@@ -52,7 +52,7 @@ jobs:
     needs: version
     runs-on: ubuntu-24.04
     # The packages need at least the glibc of the system that builds them.
-    container: rust:1.95.0-bookworm
+    container: rust:1.100.1-bookworm
     steps:
       - uses: actions/checkout@v4
         with:

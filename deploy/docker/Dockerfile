@@ -3,7 +3,7 @@
 #     docker build -f deploy/docker/Dockerfile -t kvd .
 #     docker build -f deploy/docker/Dockerfile --target redis -t kvd:redis .
 
-FROM rust:1.95.0-bookworm AS build
+FROM rust:1.100.1-bookworm AS build
 WORKDIR /src
 COPY . .
 RUN packaging/build --no-deb --out /dist \

@@ -67,7 +67,7 @@ struct Scan<'t> {
     copied: usize,
     values: usize,
     /// The names of the open objects, in their stored form.
-    names: SmallVec<[Cow<'t, [u8]>; 32]>,
+    names: SmallVec<Cow<'t, [u8]>, 32>,
 }
 
 impl<'t> Scan<'t> {

@@ -65,7 +65,7 @@ impl<'t> Marks<'t> {
         let mut escaped = u64::from(std::mem::take(&mut self.escapes_next));
         backslashes &= !escaped;
         while backslashes != 0 {
-            let first = backslashes & backslashes.wrapping_neg();
+            let first = backslashes.isolate_lowest_one();
             escaped |= first << 1;
             backslashes &= !(first | first << 1);
             self.escapes_next = first >> 63 == 1;

@@ -14,7 +14,7 @@ pub struct ExpiryFloor {
     /// The bound for all spaces.
     pub(super) at_ms: u64,
     /// Closer bounds, by the id of the space.
-    positions: SmallVec<[(u32, RowPosition); 2]>,
+    positions: SmallVec<(u32, RowPosition), 2>,
 }
 
 impl ExpiryFloor {

@@ -49,7 +49,7 @@ pub use table::{CacheCounts, Fetched, SharedValue};
 pub use threads::{ReadThreads, overlap_reads_with};
 
 /// An engine key that usually needs no allocation.
-pub(crate) type ShortKey = smallvec::SmallVec<[u8; 64]>;
+pub(crate) type ShortKey = smallvec::SmallVec<u8, 64>;
 
 /// See [`Read::read_ahead`]. Any of its reads may fail.
 #[doc(hidden)]

@@ -44,7 +44,7 @@ impl RunningCalls {
         let inside = call as u64 + 1;
         let claim = |value| (value & STATE == 0).then(|| next(value, inside));
         let mut slots = self.0[first..].iter();
-        let slot = slots.find(|slot| slot.0.fetch_update(Relaxed, Relaxed, claim).is_ok());
+        let slot = slots.find(|slot| slot.0.try_update(Relaxed, Relaxed, claim).is_ok());
         RunningCall { slot, inside }
     }
 

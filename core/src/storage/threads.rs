@@ -68,7 +68,7 @@ impl ThreadPermit {
     pub(super) fn up_to(wanted: usize) -> Option<Self> {
         let share = |free: usize| free.min(wanted).min(OWN_MAX);
         let take = |free| (share(free) > 1).then(|| free - share(free));
-        let free = FREE.fetch_update(Relaxed, Relaxed, take).ok()?;
+        let free = FREE.try_update(Relaxed, Relaxed, take).ok()?;
         Some(ThreadPermit(share(free)))
     }
 }

@@ -193,7 +193,7 @@ impl Pool {
 
     fn add_within(&self, amount: usize, limit: usize) -> bool {
         let grown = |used: usize| used.checked_add(amount).filter(|sum| *sum <= limit);
-        self.used.fetch_update(SeqCst, SeqCst, grown).is_ok()
+        self.used.try_update(SeqCst, SeqCst, grown).is_ok()
     }
 
     fn grant(self: &Arc<Self>, amount: usize) -> Grant {

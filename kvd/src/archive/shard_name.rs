@@ -14,7 +14,7 @@ pub(super) fn read(store: &Store, folder: Folder) -> io::Result<Option<String>> 
     let names = objects.iter().filter_map(|object| {
         let (index, name) = object.name.split_once('-')?;
         let is_plain = name.bytes().all(|byte| byte.is_ascii_graphic());
-        Some((index.parse::<u64>().ok()?, name)).filter(|_| is_plain)
+        is_plain.then_some((index.parse::<u64>().ok()?, name))
     });
     Ok(names.max().map(|(_, name)| name.to_owned()))
 }

@@ -20,7 +20,7 @@ const LAP_CALLS_MAX: usize = 32;
 
 /// The times of consecutive commands, in nanoseconds. It is empty if they were not measured.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct CommandTimes(SmallVec<[u64; 2]>);
+pub struct CommandTimes(SmallVec<u64, 2>);
 
 impl CommandTimes {
     pub(crate) fn as_nanos(&self) -> &[u64] {

@@ -84,7 +84,7 @@ pub(crate) enum ScriptEffect<'a> {
     Command {
         db: Db,
         seed: u64,
-        args: SmallVec<[&'a [u8]; 8]>,
+        args: SmallVec<&'a [u8], 8>,
     },
     System {
         name: &'a str,

@@ -16,7 +16,7 @@ const FEW: usize = 6;
 const LONG: usize = 64 << 10;
 
 /// The byte ranges of the arguments.
-pub(super) type Ranges = SmallVec<[Range<u32>; FEW]>;
+pub(super) type Ranges = SmallVec<Range<u32>, FEW>;
 
 /// The arguments of a request, starting with the command name.
 #[derive(Clone)]
@@ -66,7 +66,7 @@ impl Args {
     }
 
     #[inline]
-    pub(super) fn slices(&self) -> SmallVec<[&[u8]; FEW]> {
+    pub(super) fn slices(&self) -> SmallVec<&[u8], FEW> {
         if self.len() > FEW {
             return self.iter().collect();
         }
@@ -75,7 +75,9 @@ impl Args {
         for (place, arg) in few.iter_mut().zip(self.iter()) {
             *place = arg;
         }
-        SmallVec::from_buf_and_len(few, self.len())
+        let mut slices = SmallVec::from(few);
+        slices.truncate(self.len());
+        slices
     }
 
     pub(super) fn iter(&self) -> impl Iterator<Item = &[u8]> {

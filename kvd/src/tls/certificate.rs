@@ -4,13 +4,14 @@ use std::time::Duration;
 
 use rustls::CertificateError;
 use rustls::pki_types::{SignatureVerificationAlgorithm, SubjectPublicKeyInfoDer, UnixTime};
-use x509_cert::der::asn1::UintRef;
+use x509_cert::TbsCertificate;
+use x509_cert::der::asn1::{AnyRef, UintRef};
 use x509_cert::der::oid::db::rfc5280::{
     ANY_EXTENDED_KEY_USAGE, ID_KP_CLIENT_AUTH, ID_KP_SERVER_AUTH,
 };
 use x509_cert::der::oid::db::{DB, rfc4519, rfc5912};
 use x509_cert::der::oid::{AssociatedOid as _, ObjectIdentifier};
-use x509_cert::der::{DateTime, Decode as _, Encode as _, EncodeValue};
+use x509_cert::der::{DateTime, Decode as _, Encode as _, EncodeValue, Reader as _, SliceReader};
 use x509_cert::ext::pkix::name::GeneralName;
 use x509_cert::ext::pkix::{
     BasicConstraints, ExtendedKeyUsage, KeyUsage, NameConstraints, SubjectAltName,
@@ -27,22 +28,36 @@ pub(super) enum Purpose {
 
 /// A parsed certificate, not necessarily a trusted one.
 #[derive(Debug)]
-pub(super) struct Certificate(x509_cert::Certificate);
+pub(super) struct Certificate {
+    parsed: x509_cert::Certificate,
+    /// The bytes that its issuer signed. Encoding the fields again can change the form of a date.
+    signed_part: Vec<u8>,
+}
 
 impl Certificate {
     pub(super) fn parse(der: &[u8]) -> Result<Self, CertificateError> {
-        let parsed = x509_cert::Certificate::from_der(der);
-        parsed
-            .map(Certificate)
-            .map_err(|_| CertificateError::BadEncoding)
+        Self::decode(der).map_err(|_| CertificateError::BadEncoding)
+    }
+
+    fn decode(der: &[u8]) -> x509_cert::der::Result<Self> {
+        let parsed = x509_cert::Certificate::from_der(der)?;
+        let mut parts = SliceReader::new(AnyRef::from_der(der)?.value())?;
+        Ok(Certificate {
+            parsed,
+            signed_part: parts.tlv_bytes()?.to_vec(),
+        })
+    }
+
+    fn fields(&self) -> &TbsCertificate {
+        self.parsed.tbs_certificate()
     }
 
     pub(super) fn not_after(&self) -> UnixTime {
-        UnixTime::since_unix_epoch(self.0.tbs_certificate.validity.not_after.to_unix_duration())
+        UnixTime::since_unix_epoch(self.fields().validity().not_after.to_unix_duration())
     }
 
     pub(super) fn check_validity(&self, time: UnixTime) -> Result<(), CertificateError> {
-        let start = self.0.tbs_certificate.validity.not_before;
+        let start = self.fields().validity().not_before;
         let not_before = UnixTime::since_unix_epoch(start.to_unix_duration());
         let not_after = self.not_after();
         if time < not_before {
@@ -56,7 +71,7 @@ impl Certificate {
 
     /// Whether its subjectAltName has a DNS name or an IP address.
     pub(super) fn names_a_host(&self) -> bool {
-        let Ok(Some((_, SubjectAltName(names)))) = self.0.tbs_certificate.get() else {
+        let Ok(Some((_, SubjectAltName(names)))) = self.fields().get_extension() else {
             return false;
         };
         names
@@ -67,20 +82,20 @@ impl Certificate {
     /// Whether it may sign certificates. Old roots have no basicConstraints, so a self-signed
     /// certificate without them is a CA, unless it has the extendedKeyUsage of a client or server.
     pub(super) fn is_ca(&self) -> bool {
-        let fields = &self.0.tbs_certificate;
+        let fields = self.fields();
         // OpenSSL 1.1's `-addext` repeats an extension instead of replacing it.
-        let mut constraints = fields.filter::<BasicConstraints>().peekable();
+        let mut constraints = fields.filter_extensions::<BasicConstraints>().peekable();
         let is_marked = match constraints.peek() {
             Some(_) => constraints.all(|found| found.is_ok_and(|(_, it)| it.ca)),
-            None => fields.issuer == fields.subject && self.allows(Purpose::Server).is_none(),
+            None => fields.issuer() == fields.subject() && self.allows(Purpose::Server).is_none(),
         };
-        let mut usages = fields.filter::<KeyUsage>();
+        let mut usages = fields.filter_extensions::<KeyUsage>();
         is_marked && usages.all(|found| found.is_ok_and(|(_, it)| it.key_cert_sign()))
     }
 
     /// Whether its keyUsage, if it has one, lets its key take part in a client's handshake.
     pub(super) fn may_authenticate(&self) -> bool {
-        let mut usages = self.0.tbs_certificate.filter::<KeyUsage>();
+        let mut usages = self.fields().filter_extensions::<KeyUsage>();
         usages.all(|found| found.is_ok_and(|(_, it)| it.digital_signature() || it.key_agreement()))
     }
 
@@ -95,26 +110,26 @@ impl Certificate {
                 .iter()
                 .any(|usage| usages.contains(usage))
         };
-        let extensions = self.0.tbs_certificate.filter();
+        let extensions = self.fields().filter_extensions();
         extensions
             .map(|found| found.is_ok_and(allows))
             .reduce(|a, b| a && b)
     }
 
     pub(super) fn public_key(&self) -> SubjectPublicKeyInfoDer<'static> {
-        let encoded = self.0.tbs_certificate.subject_public_key_info.to_der();
+        let encoded = self.fields().subject_public_key_info().to_der();
         encoded.unwrap_or_default().into()
     }
 
     pub(super) fn is_v1(&self) -> bool {
-        let fields = &self.0.tbs_certificate;
-        fields.version == x509_cert::Version::V1 && fields.extensions.is_none()
+        let fields = self.fields();
+        fields.version() == x509_cert::Version::V1 && fields.extensions().is_none()
     }
 
     /// Whether it is version 1 or marked as a CA. OpenSSL's commands issue both by default, and
     /// rustls takes neither as a leaf.
     pub(super) fn is_irregular_leaf(&self) -> bool {
-        let mut constraints = self.0.tbs_certificate.filter::<BasicConstraints>();
+        let mut constraints = self.fields().filter_extensions::<BasicConstraints>();
         self.is_v1() || constraints.any(|found| found.is_ok_and(|(_, it)| it.ca))
     }
 
@@ -125,30 +140,24 @@ impl Certificate {
             ExtendedKeyUsage::OID,
             SubjectAltName::OID,
         ];
-        let mut extensions = self.0.tbs_certificate.extensions.iter().flatten();
+        let mut extensions = self.fields().extensions().into_iter().flatten();
         extensions.any(|extension| extension.critical && !known.contains(&extension.extn_id))
     }
 
     /// The last common name of its subject.
     pub(super) fn common_name(&self) -> Option<&str> {
-        let parts = self
-            .0
-            .tbs_certificate
-            .subject
-            .0
-            .iter()
-            .flat_map(|part| part.0.iter());
-        let name = parts.rev().find(|part| part.oid == rfc4519::CN)?;
+        let parts = self.fields().subject().iter();
+        let name = parts.filter(|part| part.oid == rfc4519::CN).last()?;
         str::from_utf8(name.value.value()).ok()
     }
 
     pub(super) fn names_as_issuer(&self, other: &Self) -> bool {
-        self.0.tbs_certificate.issuer == other.0.tbs_certificate.subject
+        self.fields().issuer() == other.fields().subject()
     }
 
     /// The size of its key, if that is an RSA key.
     pub(super) fn rsa_bits(&self) -> Option<usize> {
-        let key = &self.0.tbs_certificate.subject_public_key_info;
+        let key = self.fields().subject_public_key_info();
         let numbers = Vec::<UintRef<'_>>::from_der(key.subject_public_key.raw_bytes()).ok()?;
         let modulus = numbers.first()?.as_bytes();
         Some(modulus.len() * 8 - modulus.first()?.leading_zeros() as usize)
@@ -156,7 +165,7 @@ impl Certificate {
 
     /// The kind of its key, if no signature of that key can be verified.
     pub(super) fn unsupported_key(&self) -> Option<String> {
-        let key = &self.0.tbs_certificate.subject_public_key_info.algorithm;
+        let key = &self.fields().subject_public_key_info().algorithm;
         if algorithms()
             .all
             .iter()
@@ -182,7 +191,7 @@ impl Certificate {
 
     /// The algorithm that signed it, if that cannot be verified.
     pub(super) fn unsupported_signature(&self) -> Option<String> {
-        let used = &self.0.signature_algorithm;
+        let used = self.parsed.signature_algorithm();
         if algorithms()
             .all
             .iter()
@@ -199,19 +208,19 @@ impl Certificate {
     }
 
     pub(super) fn constrains_names(&self) -> bool {
-        !matches!(self.0.tbs_certificate.get::<NameConstraints>(), Ok(None))
+        !matches!(self.fields().get_extension::<NameConstraints>(), Ok(None))
     }
 
     /// Whether `other` names this certificate as its issuer and has its signature.
     pub(super) fn issued(&self, other: &Self) -> bool {
-        let fields = &other.0.tbs_certificate;
-        let (Ok(message), Some(signature)) = (fields.to_der(), other.0.signature.as_bytes()) else {
+        let fields = other.fields();
+        let Some(signature) = other.parsed.signature().as_bytes() else {
             return false;
         };
         other.names_as_issuer(self)
             && algorithms().all.iter().any(|algorithm| {
-                encodes_as(&fields.signature, &algorithm.signature_alg_id())
-                    && self.signed(&message, signature, *algorithm)
+                encodes_as(fields.signature(), &algorithm.signature_alg_id())
+                    && self.signed(&other.signed_part, signature, *algorithm)
             })
     }
 
@@ -222,7 +231,7 @@ impl Certificate {
         signature: &[u8],
         algorithm: &dyn SignatureVerificationAlgorithm,
     ) -> bool {
-        let key = &self.0.tbs_certificate.subject_public_key_info;
+        let key = self.fields().subject_public_key_info();
         let bits = key.subject_public_key.raw_bytes();
         encodes_as(&key.algorithm, &algorithm.public_key_alg_id())
             && algorithm.verify_signature(bits, message, signature).is_ok()
@@ -252,4 +261,30 @@ fn encodes_as(value: &impl EncodeValue, expected: &[u8]) -> bool {
 pub(super) fn date(time: UnixTime) -> String {
     DateTime::from_unix_duration(Duration::from_secs(time.as_secs()))
         .map_or_else(|_| time.as_secs().to_string(), |date| date.to_string())
+}
+
+#[cfg(test)]
+mod tests {
+    use base64::prelude::{BASE64_STANDARD, Engine as _};
+
+    use super::Certificate;
+
+    /// Self-signed. Its dates are GeneralizedTime, where RFC 5280 asks for UTCTime.
+    const LONG_DATES: &str = "\
+        MIHEMHgCAQEwBQYDK2VwMA0xCzAJBgNVBAMMAmNhMCIYDzIwMjAwMTAxMDAwMDAwWhgPMjA0MDAxMDEw\
+        MDAwMDBaMA0xCzAJBgNVBAMMAmNhMCowBQYDK2VwAyEAfqYpskb1/OzWsvvq1OYzOV/WQDUMunxOxvXn\
+        7MySexcwBQYDK2VwA0EAAvnk/7HGFhDuX+1rEEsUxLkNXCib62fDgxhuxgJ1mZijdhCQzzImBzbhhUWr\
+        Igxz22go/hNGevT5QRSOYpU+Cw==";
+
+    #[test]
+    fn a_signature_is_checked_against_the_bytes_as_they_were_issued() {
+        let mut der = BASE64_STANDARD.decode(LONG_DATES).unwrap();
+        let intact = Certificate::parse(&der).unwrap();
+        assert!(intact.issued(&intact));
+
+        let year = der.windows(4).position(|part| part == b"2040").unwrap();
+        der[year + 3] = b'9';
+        let extended = Certificate::parse(&der).unwrap();
+        assert!(!intact.issued(&extended));
+    }
 }

@@ -22,12 +22,7 @@ impl Places {
         let exe_dir = std::env::current_exe()
             .ok()
             .and_then(|exe| std::fs::canonicalize(exe).ok())
-            .and_then(|exe| exe.parent().map(Path::to_owned))
-            // Test binaries are in `deps`, one level below the other artifacts.
-            .map(|dir| match dir.file_name() {
-                Some(name) if name == "deps" => dir.parent().map_or(dir.clone(), Path::to_owned),
-                _ => dir,
-            });
+            .and_then(|exe| exe.parent().map(|dir| artifact_folder(dir).to_owned()));
         Places {
             exe_dir,
             plugin_path: std::env::var_os("KVD_PLUGIN_PATH")
@@ -71,6 +66,25 @@ impl Places {
             .chain(own)
             .chain(user_folder())
             .collect()
+    }
+}
+
+/// The folder with the other artifacts, if `exe_dir` is one in which cargo keeps test binaries:
+/// `build/PACKAGE/HASH/out`, or `deps` in its earlier layout. Otherwise `exe_dir` itself.
+fn artifact_folder(exe_dir: &Path) -> &Path {
+    let is_hash = |folder: &Path| {
+        let name = folder.file_name().unwrap_or_default().as_encoded_bytes();
+        name.len() == 16 && name.iter().all(u8::is_ascii_hexdigit)
+    };
+    let folders: Vec<&Path> = exe_dir.ancestors().collect();
+    match folders[..] {
+        [out, unit, _package, build, profile, ..]
+            if out.ends_with("out") && is_hash(unit) && build.ends_with("build") =>
+        {
+            profile
+        }
+        [deps, profile, ..] if deps.ends_with("deps") => profile,
+        _ => exe_dir,
     }
 }
 

@@ -8,7 +8,8 @@ use std::path::{Path, PathBuf};
 use kvd_plugin_api::host::{Engine, EngineView, Places, Plugin, read_manifest, resolve};
 use kvd_plugin_api::{Caps, Error, ErrorKind, Feed, Flow, Limits, Mark, Op, Range, Result};
 
-/// The library that cargo built for this test, next to the test binary.
+/// The library that cargo built for this test. It is in `HASH/out`, as the test binary is, and
+/// builds of earlier sources may lie beside it.
 fn library() -> PathBuf {
     let exe = std::env::current_exe().unwrap();
     let name = format!(
@@ -16,10 +17,12 @@ fn library() -> PathBuf {
         std::env::consts::DLL_PREFIX,
         std::env::consts::DLL_SUFFIX
     );
-    let folders = exe.ancestors().skip(1).take(2);
-    let mut files = folders.map(|folder| folder.join(&name));
-    files
-        .find(|file| file.is_file())
+    let package = exe.ancestors().nth(3).unwrap();
+    std::fs::read_dir(package)
+        .unwrap()
+        .map(|unit| unit.unwrap().path().join("out").join(&name))
+        .filter(|file| file.is_file())
+        .max_by_key(|file| file.metadata().unwrap().modified().unwrap())
         .expect("cargo builds the library before its tests")
 }
 

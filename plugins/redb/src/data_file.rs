@@ -59,67 +59,68 @@ impl DataFile {
         // later sync.
         let other = File::open(path).map_err(from_redb)?;
         Ok(DataFile {
-            inner: FileBackend::new(same).map_err(from_redb)?,
+            inner: FileBackend::new(same),
             file,
             behind: WriteBehind::start(other).map_err(from_redb)?,
         })
     }
 }
 
-type Locked<T> = std::result::Result<T, BackendError>;
+type BackendResult<T> = std::result::Result<T, BackendError>;
 
 impl StorageBackend for DataFile {
-    fn len(&self) -> io::Result<u64> {
+    fn len(&self) -> BackendResult<u64> {
         self.inner.len().inspect_err(note_failure)
     }
 
-    fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
+    fn read(&self, offset: u64, out: &mut [u8]) -> BackendResult<()> {
         self.inner.read(offset, out).inspect_err(note_failure)
     }
 
-    fn set_len(&self, len: u64) -> io::Result<()> {
+    fn set_len(&self, len: u64) -> BackendResult<()> {
         self.inner.set_len(len).inspect_err(note_failure)
     }
 
-    fn sync_data(&self) -> io::Result<()> {
+    fn sync_data(&self) -> BackendResult<()> {
         let write_out = |piece| write_out_yielding(&self.file, piece);
         let written = self.behind.rest().try_for_each(write_out);
         written
+            .map_err(BackendError::from)
             .and_then(|()| self.inner.sync_data())
             .inspect_err(note_failure)
     }
 
-    fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
+    fn write(&self, offset: u64, data: &[u8]) -> BackendResult<()> {
         self.inner.write(offset, data).inspect_err(note_failure)?;
         self.behind.written(offset, data.len());
         Ok(())
     }
 
-    fn close(&self) -> io::Result<()> {
+    fn close(&self) -> BackendResult<()> {
         self.inner.close()
     }
 
-    fn try_lock_range(&self, start: Bound<u64>, end: Bound<u64>) -> Locked<bool> {
+    fn try_lock_range(&self, start: Bound<u64>, end: Bound<u64>) -> BackendResult<bool> {
         self.inner.try_lock_range(start, end)
     }
 
-    fn try_lock_shared_range(&self, start: Bound<u64>, end: Bound<u64>) -> Locked<bool> {
+    fn try_lock_shared_range(&self, start: Bound<u64>, end: Bound<u64>) -> BackendResult<bool> {
         self.inner.try_lock_shared_range(start, end)
     }
 
-    fn lock_range(&self, start: Bound<u64>, end: Bound<u64>) -> Locked<()> {
+    fn lock_range(&self, start: Bound<u64>, end: Bound<u64>) -> BackendResult<()> {
         self.inner.lock_range(start, end)
     }
 
-    fn lock_shared_range(&self, start: Bound<u64>, end: Bound<u64>) -> Locked<()> {
+    fn lock_shared_range(&self, start: Bound<u64>, end: Bound<u64>) -> BackendResult<()> {
         self.inner.lock_shared_range(start, end)
     }
 
-    fn unlock_range(&self, start: Bound<u64>, end: Bound<u64>) -> Locked<()> {
+    fn unlock_range(&self, start: Bound<u64>, end: Bound<u64>) -> BackendResult<()> {
         self.inner.unlock_range(start, end)
     }
 
-    fn query_lock_range(&self, start: Bound<u64>, end: Bound<u64>) -> Locked<bool> {
+    fn query_lock_range(&self, start: Bound<u64>, end: Bound<u64>) -> BackendResult<bool> {
         self.inner.query_lock_range(start, end)
     }
 }

@@ -5,7 +5,7 @@ use std::io::{self, ErrorKind as IoErrorKind};
 use std::sync::{Mutex, PoisonError};
 
 use kvd_plugin_api::{Error, ErrorKind};
-use redb::Error as Redb;
+use redb::{BackendError, Error as Redb};
 
 /// The system errors that redb's files have had in this process.
 ///
@@ -14,9 +14,11 @@ use redb::Error as Redb;
 static FAILURES: Mutex<BTreeSet<i32>> = Mutex::new(BTreeSet::new());
 
 /// Records the error of a file operation, before redb sees it.
-pub(crate) fn note_failure(error: &io::Error) {
-    let mut failures = FAILURES.lock().unwrap_or_else(PoisonError::into_inner);
-    failures.extend(error.raw_os_error());
+pub(crate) fn note_failure(error: &BackendError) {
+    if let BackendError::Io(error) = error {
+        let mut failures = FAILURES.lock().unwrap_or_else(PoisonError::into_inner);
+        failures.extend(error.raw_os_error());
+    }
 }
 
 /// Converts a redb error.
@@ -27,10 +29,10 @@ pub(crate) fn from_redb(error: impl Into<Redb>) -> Error {
         Redb::DatabaseAlreadyOpen | Redb::LockProtocolMismatch => ErrorKind::Locked,
         Redb::Corrupted(_) | Redb::RepairAborted => ErrorKind::Corruption,
         Redb::UpgradeRequired(_)
-        | Redb::TableTypeMismatch { .. }
+        | Redb::TableTypeMismatch(_)
         | Redb::TableIsMultimap(_)
         | Redb::TableIsNotMultimap(_)
-        | Redb::TypeDefinitionChanged { .. } => ErrorKind::Incompatible,
+        | Redb::TypeDefinitionChanged(_) => ErrorKind::Incompatible,
         // The tables are created with the file, so a file without them is foreign.
         Redb::TableDoesNotExist(_) => ErrorKind::Incompatible,
         Redb::ValueTooLarge(_) => ErrorKind::TooLarge,
@@ -93,6 +95,9 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let file = DataFile::create(&dir.path().join("data")).unwrap();
         let cause = file.write(i64::MAX as u64, b"beyond any file").unwrap_err();
+        let BackendError::Io(cause) = cause else {
+            panic!("{cause}");
+        };
         let later = from_redb(Redb::PreviousIo).to_string();
         assert!(later.contains(&cause.to_string()), "{later}");
     }

@@ -163,7 +163,7 @@ kvd_plugin_api::export_backend!(RedbBackend);
 
 impl Backend for RedbBackend {
     const NAME: &'static str = "redb";
-    const VERSION: &'static str = "4.6";
+    const VERSION: &'static str = "5.0";
     const ABOUT: &'static str = "a B-tree with views; the default engine";
     const CAPS: Caps = Caps::DURABLE
         .with(Caps::VIEW)

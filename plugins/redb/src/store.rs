@@ -117,9 +117,8 @@ impl Store {
     /// A snapshot of the current state.
     pub(crate) fn read(self: &Arc<Self>) -> Result<RedbSnapshot> {
         let txn = self.db.begin_read().map_err(from_redb)?;
-        let bytes = txn
-            .open_table(MARK)
-            .map_err(from_redb)?
+        let table = txn.open_table(MARK).map_err(from_redb)?;
+        let bytes = table
             .get(())
             .map_err(from_redb)?
             .ok_or_else(|| Error::new(ErrorKind::Corruption, "redb: the mark is missing"))?;
@@ -315,7 +314,7 @@ impl RedbSnapshot {
     /// All entries in order, as a feed for another store.
     pub(crate) fn feed(&self) -> Result<impl Feed + use<>> {
         Ok(StateFeed {
-            range: self.table.range::<&[u8]>(..).map_err(from_redb)?,
+            range: self.table.range_owned(..).map_err(from_redb)?,
         })
     }
 }
@@ -340,8 +339,8 @@ impl View for RedbSnapshot {
             return Ok(());
         }
         let mut entries = match range.to {
-            Some(to) => self.table.range::<&[u8]>(range.from..to),
-            None => self.table.range::<&[u8]>(range.from..),
+            Some(to) => self.table.range(range.from..to),
+            None => self.table.range(range.from..),
         }
         .map_err(from_redb)?;
         let mut next = || {
@@ -362,7 +361,7 @@ impl View for RedbSnapshot {
 }
 
 struct StateFeed {
-    range: redb::Range<'static, &'static [u8], &'static [u8]>,
+    range: redb::OwnedRange<&'static [u8], &'static [u8]>,
 }
 
 impl Feed for StateFeed {

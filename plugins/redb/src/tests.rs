@@ -9,7 +9,8 @@ use kvd_plugin_api::testkit::fixture::{self, FailingFeed, get};
 use kvd_plugin_api::testkit::history::{Change, Model, ModelFeed, Random, batch, mark, write};
 use kvd_plugin_api::{Backend, ErrorKind, Op, Result, View};
 use redb::{
-    Builder, ReadableDatabase as _, ReadableTableMetadata as _, StorageBackend, TableDefinition,
+    BackendError, Builder, ReadableDatabase as _, ReadableTableMetadata as _, StorageBackend,
+    TableDefinition,
 };
 
 use crate::store::Store;
@@ -406,31 +407,31 @@ impl Disk {
 }
 
 impl StorageBackend for Disk {
-    fn len(&self) -> std::io::Result<u64> {
+    fn len(&self) -> std::result::Result<u64, BackendError> {
         Ok(self.0.lock().unwrap().image.len() as u64)
     }
 
-    fn read(&self, offset: u64, out: &mut [u8]) -> std::io::Result<()> {
+    fn read(&self, offset: u64, out: &mut [u8]) -> std::result::Result<(), BackendError> {
         let state = self.0.lock().unwrap();
         let from = offset as usize;
         let data = state.image.get(from..from + out.len());
-        out.copy_from_slice(data.ok_or(std::io::ErrorKind::UnexpectedEof)?);
+        out.copy_from_slice(data.ok_or(std::io::Error::from(std::io::ErrorKind::UnexpectedEof))?);
         Ok(())
     }
 
-    fn set_len(&self, length: u64) -> std::io::Result<()> {
+    fn set_len(&self, length: u64) -> std::result::Result<(), BackendError> {
         self.request(Request::SetLen(length));
         Ok(())
     }
 
-    fn sync_data(&self) -> std::io::Result<()> {
+    fn sync_data(&self) -> std::result::Result<(), BackendError> {
         self.request(Request::Sync);
         Ok(())
     }
 
-    fn write(&self, offset: u64, data: &[u8]) -> std::io::Result<()> {
+    fn write(&self, offset: u64, data: &[u8]) -> std::result::Result<(), BackendError> {
         if self.0.lock().unwrap().is_full {
-            return Err(std::io::ErrorKind::StorageFull.into());
+            return Err(std::io::Error::from(std::io::ErrorKind::StorageFull).into());
         }
         self.request(Request::Write(offset, data.to_vec()));
         Ok(())

@@ -44,7 +44,9 @@ impl Workload for Group {
             }
         }
         let (ids, elements): (Vec<_>, Vec<_>) = final_read(history, READ_ENTRIES)?
-            .chunks_exact(3)
+            .as_chunks::<3>()
+            .0
+            .iter()
             .map(|entry| (entry[0].clone(), entry[2].clone()))
             .unzip();
         // The only id in the group's description is the last delivered one.

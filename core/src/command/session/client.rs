@@ -241,12 +241,10 @@ fn kill_filter(options: &[&[u8]]) -> Result<(KillFilter, ExtraFilters), Reply> {
         kind: None,
         skip_me: true,
     };
-    let pairs = options.chunks_exact(2);
-    if !pairs.remainder().is_empty() {
+    let (pairs, []) = options.as_chunks::<2>() else {
         return Err(syntax_error());
-    }
-    for pair in pairs {
-        let (option, value) = (pair[0], pair[1]);
+    };
+    for &[option, value] in pairs {
         if is_word(option, "ID") {
             filter.id = Some(at_least(
                 1,

@@ -149,13 +149,13 @@ fn config_get(args: &[&[u8]]) -> Answer {
 }
 
 fn config_set(args: &[&[u8]]) -> Answer {
-    let pairs = args[2..].chunks_exact(2);
-    if !pairs.remainder().is_empty() {
+    let (pairs, []) = args[2..].as_chunks::<2>() else {
         return Err(syntax_error());
-    }
+    };
     Ok(Effect::Config(Config::Set(
         pairs
-            .map(|pair| (printable(pair[0]).to_ascii_lowercase(), owned(pair[1])))
+            .iter()
+            .map(|[name, value]| (printable(name).to_ascii_lowercase(), owned(value)))
             .collect(),
     )))
 }

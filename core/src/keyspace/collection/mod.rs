@@ -63,7 +63,7 @@ pub(crate) struct Collection<'a> {
     kind: Kind,
     /// The record that it was opened from.
     origin: Option<Header>,
-    attributes: SmallVec<[u8; 48]>,
+    attributes: SmallVec<u8, 48>,
     roots: Vec<Root>,
     pager: Pager<'a>,
     changed: bool,
@@ -84,7 +84,7 @@ pub(crate) struct Edit {
     pub(super) has_pages: bool,
     pub(super) layout: Layout,
     pub(super) pages: DirtyPages,
-    attributes: SmallVec<[u8; 48]>,
+    attributes: SmallVec<u8, 48>,
     roots: Vec<Root>,
     next_page: u64,
     page_bytes: u64,
@@ -207,7 +207,7 @@ impl<'a> Collection<'a> {
         Ok(Collection {
             kind: header.meta.kind,
             origin: Some(*header),
-            attributes: SmallVec::from_slice(attributes),
+            attributes: SmallVec::from(attributes),
             roots,
             pager: Pager::new(source, header.layout.pages, next, bytes),
             changed: false,
@@ -260,7 +260,7 @@ impl<'a> Collection<'a> {
 
     pub(crate) fn set_attributes(&mut self, attributes: &[u8]) {
         self.changed |= self.attributes() != attributes;
-        self.attributes = SmallVec::from_slice(attributes);
+        self.attributes = SmallVec::from(attributes);
     }
 
     /// Counts the collection as modified, for WATCH and events, even if its contents are equal.
@@ -304,10 +304,10 @@ impl<'a> Collection<'a> {
 }
 
 /// A key or value made of two parts, on the stack if it is short.
-pub(super) fn concat(first: &[u8], second: &[u8]) -> SmallVec<[u8; 128]> {
+pub(super) fn concat(first: &[u8], second: &[u8]) -> SmallVec<u8, 128> {
     let mut bytes = SmallVec::with_capacity(first.len() + second.len());
-    bytes.extend_from_slice(first);
-    bytes.extend_from_slice(second);
+    bytes.extend_from_slice_copy(first);
+    bytes.extend_from_slice_copy(second);
     bytes
 }
 

@@ -261,7 +261,7 @@ impl Collection<'_> {
     }
 }
 
-fn hashed(member: &[u8]) -> SmallVec<[u8; 128]> {
+fn hashed(member: &[u8]) -> SmallVec<u8, 128> {
     concat(&hash_prefix(hash48(member)), member)
 }
 

@@ -87,7 +87,7 @@ fn is_within(text: &[u8], word: &[u8], edits: usize) -> bool {
     if count.abs_diff(characters(word).count()) > edits {
         return false;
     }
-    let mut row: SmallVec<[usize; 32]> = (0..=count).collect();
+    let mut row: SmallVec<usize, 32> = (0..=count).collect();
     for from in characters(word) {
         let mut diagonal = row[0];
         row[0] += 1;

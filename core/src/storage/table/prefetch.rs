@@ -12,7 +12,7 @@ use super::{SHARDS, Table, Version, spread};
 /// About as many loads as a processor keeps in flight.
 pub(in crate::storage) const PREFETCH_KEYS: usize = 16;
 
-type Window<T> = SmallVec<[T; PREFETCH_KEYS]>;
+type Window<T> = SmallVec<T, PREFETCH_KEYS>;
 
 /// A table with less memory in its buckets stays in the processor's caches.
 const BUCKET_BYTES_MIN: usize = 512 << 10;

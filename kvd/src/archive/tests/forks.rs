@@ -456,7 +456,7 @@ fn run(seed: u64) {
             8 => {
                 *deposed = Some((*leader, cluster.applied()));
                 world.elect(cluster);
-                let last_used = Some(leader.folder).filter(|_| world.below(2) == 0);
+                let last_used = (world.below(2) == 0).then_some(leader.folder);
                 *leader = world.claim(cluster, last_used);
             }
             9 => {

@@ -103,7 +103,7 @@ impl ShardNode {
             removed.all(|it| map.live().all(|live| live.id != it.id))
         };
         let question = Question {
-            map: Some(before.state.map.clone()).filter(|_| before.fence.is_none()),
+            map: before.fence.is_none().then(|| before.state.map.clone()),
             ..Question::bare(Depth::Current)
         };
         let others = Vec::from_iter(before.state.others());

@@ -266,7 +266,7 @@ impl ScriptStage {
                     job.finish(Outcome::SendAlone);
                 }
                 self.queue.push_back_to_front(rest);
-                return Some((prepared, took)).filter(|_| !jobs.is_empty());
+                return (!jobs.is_empty()).then_some((prepared, took));
             }
             Ok(Some((Ok(prepared), took))) => {
                 self.queue

@@ -95,7 +95,7 @@ impl BatchCosts {
     pub(crate) fn record(&self, group: &Group, time: Duration) {
         let is_measured = self
             .batches_to_measure
-            .fetch_update(Relaxed, Relaxed, |left| left.checked_sub(1))
+            .try_update(Relaxed, Relaxed, |left| left.checked_sub(1))
             .is_ok();
         if !is_measured && time < LONG_WRITE_TIME {
             return;

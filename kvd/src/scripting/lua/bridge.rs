@@ -225,7 +225,7 @@ impl Bridge<'_> {
                 _ => string_at(state, at).map(Cow::Borrowed),
             }
         });
-        let Some(arguments) = arguments.collect::<Option<SmallVec<[_; 8]>>>() else {
+        let Some(arguments) = arguments.collect::<Option<SmallVec<_, 8>>>() else {
             return Ok(Reply::error(
                 "ERR Lua redis lib command arguments must be strings or integers",
             ));
@@ -235,7 +235,7 @@ impl Bridge<'_> {
                 "ERR Please specify at least one argument for this redis lib call",
             ));
         }
-        let args: SmallVec<[&[u8]; 8]> = arguments.iter().map(|arg| &**arg).collect();
+        let args: SmallVec<&[u8], 8> = arguments.iter().map(|arg| &**arg).collect();
         // One string can be any number of arguments, and the command copies each.
         let bytes = args.iter().map(|arg| arg.len()).sum();
         self.meter.budget.check_memory(bytes)?;

@@ -46,7 +46,7 @@ type Key = (Db, Bytes);
 /// A command of a batch, without a ONCE around it.
 pub(super) struct Command<'g> {
     spec: &'static Spec,
-    args: SmallVec<[&'g [u8]; 6]>,
+    args: SmallVec<&'g [u8], 6>,
     db: Db,
 }
 
@@ -61,7 +61,7 @@ impl<'g> Command<'g> {
                 return None;
             }
             let (spec, inner) = command::unwrapped(command::lookup(&request).ok()?, &request);
-            let args = SmallVec::from_slice(&request[request.len() - inner.len()..]);
+            let args = SmallVec::from(&request[request.len() - inner.len()..]);
             db = command::selected(spec, &args).unwrap_or(db);
             Some(Command { spec, args, db })
         })

@@ -84,7 +84,7 @@ impl HeldReply {
 #[derive(Default)]
 pub(super) struct Pieces {
     /// The last piece first, once the reply is complete.
-    list: SmallVec<[Piece; 1]>,
+    list: SmallVec<Piece, 1>,
 }
 
 pub(super) enum Piece {

@@ -7,6 +7,18 @@ fn places(exe: &Path) -> Places {
     }
 }
 
+#[test]
+fn a_test_binary_searches_the_folder_of_its_profile() {
+    for (exe_dir, searched) in [
+        ("/t/debug/build/mine/3bb47129434c7fe5/out", "/t/debug"),
+        ("/t/debug/deps", "/t/debug"),
+        ("/t/debug", "/t/debug"),
+        ("/srv/build/kvd/linux/out", "/srv/build/kvd/linux/out"),
+    ] {
+        assert_eq!(artifact_folder(Path::new(exe_dir)), Path::new(searched));
+    }
+}
+
 fn touch(path: PathBuf) -> PathBuf {
     std::fs::create_dir_all(path.parent().unwrap()).unwrap();
     std::fs::write(&path, b"").unwrap();

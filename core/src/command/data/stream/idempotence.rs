@@ -87,7 +87,7 @@ impl<'a> Producer<'a> {
 /// A hash that ignores the order of the fields. It equals Redis's, so imported tokens stay valid.
 fn content_hash(fields: &[&[u8]]) -> Vec<u8> {
     let (mut sums, mut xors) = ([0_u64; 2], [0_u64; 2]);
-    for pair in fields.chunks_exact(2) {
+    for pair in fields.as_chunks::<2>().0 {
         let mut hash = Xxh3::new();
         hash.update(pair[0]);
         hash.update(&(pair[0].len() as u64).to_le_bytes());

@@ -339,13 +339,14 @@ fn set_pairs(
     condition: Condition<'_>,
     expire: Expire,
 ) -> Answer {
-    for pair in pairs.chunks_exact(2) {
-        if !condition.holds(txn, pair[0])? {
+    let (pairs, _) = pairs.as_chunks::<2>();
+    for [key, _] in pairs {
+        if !condition.holds(txn, key)? {
             return Ok(Reply::Int(0));
         }
     }
-    for pair in pairs.chunks_exact(2) {
-        put(txn, pair[0], pair[1], expire)?;
+    for [key, value] in pairs {
+        put(txn, key, value, expire)?;
     }
     Ok(Reply::Int(1))
 }

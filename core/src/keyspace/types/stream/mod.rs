@@ -137,7 +137,7 @@ impl<'a> Stream<'a> {
         let mut rows = self.trees.entries(ENTRIES, ranks, reverse);
         while let Some(row) = rows.next_row()? {
             let (value, mut at) = (row.value()?, 0);
-            let mut fields = SmallVec::<[&[u8]; 16]>::new();
+            let mut fields = SmallVec::<&[u8], 16>::new();
             while at < value.len() {
                 fields.push(sized(&value, &mut at).ok_or_else(damaged)?);
             }

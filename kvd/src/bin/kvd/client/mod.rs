@@ -141,7 +141,7 @@ pub(crate) fn integer(reply: &Reply) -> Option<u64> {
 
 /// A value in a reply of names and values; null if there is none.
 pub(crate) fn field<'r>(reply: &'r Reply, name: &str) -> &'r Reply {
-    let mut pairs = items(reply).chunks_exact(2);
+    let mut pairs = items(reply).as_chunks::<2>().0.iter();
     let pair = pairs.find(|pair| bytes(&pair[0]) == name.as_bytes());
     pair.map_or(&Reply::Null, |pair| &pair[1])
 }

@@ -37,8 +37,8 @@ impl SlotSet {
             _ => return None,
         };
         let mut slots = SlotSet::default();
-        for range in ranges.chunks_exact(2) {
-            slots.add(range[0], range[1])?;
+        for &[first, last] in ranges.as_chunks::<2>().0 {
+            slots.add(first, last)?;
         }
         Some(slots)
     }

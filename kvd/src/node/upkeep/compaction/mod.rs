@@ -120,7 +120,7 @@ impl Compactor {
         let is_automatic = automatic && self.can_compact();
         // A write that lacks room waits for the first estimate.
         self.core.disk.set_compacted_size(is_automatic.then_some(0));
-        for round in 0.. {
+        for round in 0..=u64::MAX {
             self.next_round().await;
             self.serve_compaction_requests(&mut policy).await;
             self.core.machine.sweep().await;

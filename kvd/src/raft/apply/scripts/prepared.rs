@@ -92,8 +92,8 @@ impl ScriptGuard {
 pub(super) fn put_effects(group: &mut GroupBuilder, reply: &Reply, effects: &[u8], once: &[&[u8]]) {
     let mut encoded = Vec::with_capacity(reply.bytes());
     put_reply(&mut encoded, reply);
-    let mut args = SmallVec::<[&[u8]; 5]>::from_slice(&[SCRIPT_EFFECTS, &encoded, effects]);
-    args.extend_from_slice(once);
+    let mut args = SmallVec::<&[u8], 5>::from(&[SCRIPT_EFFECTS, &encoded, effects]);
+    args.extend_from_slice_copy(once);
     group.reserve(4 + args.iter().map(|arg| 4 + arg.len()).sum::<usize>());
     group.command(&args);
 }

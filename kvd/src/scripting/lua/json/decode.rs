@@ -263,7 +263,9 @@ fn unescape(text: &[u8]) -> std::result::Result<(char, usize), &'static str> {
         [] => Err("unexpected end of string"),
         [_, b'u', ..] => {
             let units = text
-                .chunks_exact(UNIT_BYTES)
+                .as_chunks::<UNIT_BYTES>()
+                .0
+                .iter()
                 .map_while(|unit| Some(hexadecimal(unit.strip_prefix(b"\\u")?)? as u16));
             match char::decode_utf16(units).next() {
                 Some(Ok(character)) => Ok((character, UNIT_BYTES * character.len_utf16())),

@@ -129,8 +129,8 @@ impl StepProposer {
         &self,
         steps: &'s [BatchStep],
         count: usize,
-    ) -> (SmallVec<[LoggedRequest<'s>; 4]>, Division) {
-        let mut requests = SmallVec::<[LoggedRequest<'s>; 4]>::with_capacity(count);
+    ) -> (SmallVec<LoggedRequest<'s>, 4>, Division) {
+        let mut requests = SmallVec::<LoggedRequest<'s>, 4>::with_capacity(count);
         let mut needs_marks = false;
         let mut follows_message = false;
         let marked = steps.iter().filter_map(|step| {

@@ -137,7 +137,7 @@ fn role_by_name(path: &Path) -> Option<Role> {
 fn entry(line: &[u8]) -> Option<(Vec<u8>, i64, u8)> {
     let words = split_words(line.trim_ascii()).filter(|words| words.len().is_multiple_of(2))?;
     let value = |key: &[u8]| {
-        let mut pairs = words.chunks_exact(2);
+        let mut pairs = words.as_chunks::<2>().0.iter();
         Some(&pairs.find(|pair| pair[0].eq_ignore_ascii_case(key))?[1])
     };
     let file = value(b"file").filter(|file| !file.is_empty() && !file.contains(&b'/'))?;

@@ -132,13 +132,15 @@ impl Filter<'_> {
             });
         match (&name[..], &args[1..]) {
             (b"DEL" | b"UNLINK", _) => keys.iter().for_each(|key| self.delete(key)),
-            (b"MSET" | b"MSETNX", pairs) => pairs
-                .chunks_exact(2)
-                .for_each(|pair| self.command(db, &[b"SET", pair[0], pair[1]])),
+            (b"MSET" | b"MSETNX", pairs) => {
+                for [key, value] in pairs.as_chunks::<2>().0 {
+                    self.command(db, &[b"SET", key, value]);
+                }
+            }
             (b"MSETEX", [_, rest @ ..]) => {
                 let (pairs, options) = rest.split_at(2 * keys.len());
-                for pair in pairs.chunks_exact(2) {
-                    self.command(db, &[&[&b"SET"[..]], pair, options].concat());
+                for pair in pairs.as_chunks::<2>().0 {
+                    self.command(db, &[&[&b"SET"[..]][..], pair, options].concat());
                 }
             }
             (b"SET", [_, _, options @ ..]) if has(options, b"KEEPTTL") => {
