@@ -69,14 +69,18 @@ impl DescriptorBudget {
         (self.limit / 32).min(256)
     }
 
+    /// The largest reserve for the log. A purge threshold meant as "never" must not lock clients out.
+    pub(crate) fn log_chunks_max(self) -> usize {
+        self.limit / 4
+    }
+
     /// The most clients, given the most chunk files that the log keeps open. It is at least
     /// one, so that an operator can connect.
     pub(crate) fn clients(self, log_chunks: usize) -> usize {
         // The fjall plugin sizes its cache of open tables by the same rule.
         let engine = (self.limit / 8).min(512);
         let slack = self.slack();
-        // Capped, so that a purge threshold meant as "never" does not lock clients out.
-        let log = log_chunks.min(self.limit / 4);
+        let log = log_chunks.min(self.log_chunks_max());
         let reserved = FIXED + self.peers() + engine + slack + log;
         self.limit.saturating_sub(reserved).max(1)
     }

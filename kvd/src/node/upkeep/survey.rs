@@ -200,12 +200,7 @@ impl<'a> Survey<'a> {
         };
         let spared = claims.spared(&self.sizes);
         let held_from = self.core.log.held_from(&matched, CAUGHT_UP_LAG_MAX);
-        let growth_bytes = HELD_LOGS_MAX.saturating_mul(member_bytes);
-        let bounds = HoldBounds {
-            growth_bytes,
-            // The descriptors that are reserved for the log cover either size.
-            open_bytes: growth_bytes.max(2 * open_bytes_max()),
-        };
+        let bounds = hold_bounds(member_bytes, DescriptorBudget::current().log_chunks_max());
         if self.held_growth.exceeds(bounds, held_from, &self.sizes) || room_bytes == 0 {
             self.core.log.give_up_holds();
             return spared;
@@ -251,4 +246,26 @@ impl<'a> Survey<'a> {
 fn open_bytes_max() -> u64 {
     let files = log::open_files_max(LOG_BYTES) + DescriptorBudget::current().slack();
     log::bytes_of_files(files / 3)
+}
+
+/// What transfers may hold, given `--max-log-bytes` and the most descriptors that the log can get.
+fn hold_bounds(member_bytes: u64, chunks_max: usize) -> HoldBounds {
+    let growth_bytes = HELD_LOGS_MAX.saturating_mul(member_bytes);
+    let wanted_bytes = growth_bytes.max(2 * open_bytes_max());
+    HoldBounds {
+        growth_bytes,
+        open_bytes: wanted_bytes.min(log::bytes_of_files(chunks_max)),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_large_log_size_lets_no_hold_outgrow_the_descriptors() {
+        let bounds = hold_bounds(512 << 20, 256);
+        assert_eq!(bounds.open_bytes, log::bytes_of_files(256));
+        assert_eq!(hold_bounds(512 << 20, 10_000).open_bytes, 8 << 30);
+    }
 }
