@@ -118,7 +118,8 @@ impl Dispatcher {
         match decide(&situation) {
             Decision::Wait(event) => return Some(event),
             Decision::Send(share) => {
-                if let Some(linger) = linger {
+                // A linger that a delay has cut short says nothing about the callers.
+                if let (Some(linger), Eligible::All) = (linger, eligible) {
                     self.callers.linger_ended(linger.enough, queued);
                 }
                 *last_sent = situation.now;
