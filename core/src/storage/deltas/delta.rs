@@ -5,7 +5,10 @@ use std::sync::{Arc, Mutex};
 
 use super::DeltaCounts;
 use super::filter::{self, DeltaFilter};
-use super::format::{self, CHUNK_BYTES, ChunkInfo, EngineKey, KeyChange, Kind, damaged};
+use super::format::{
+    self, CHUNK_CHANGES, CHUNK_SIZES, ChunkInfo, EngineKey, FILTER_PIECE_BYTES, KeyChange, Kind,
+    damaged,
+};
 use crate::lock::Locked as _;
 use crate::storage::{Op, Read, Result, between, continue_if};
 
@@ -94,7 +97,7 @@ impl Delta {
             let (from, to) = (Kind::Filter.key(id, 0), Kind::Filter.key(id, u32::MAX));
             let mut bytes = Vec::new();
             scan_rows(engine, &from, &to, |_, number, piece| {
-                if number as usize * CHUNK_BYTES != bytes.len() {
+                if number as usize * FILTER_PIECE_BYTES != bytes.len() {
                     return Err(damaged());
                 }
                 bytes.extend_from_slice(piece);
@@ -204,7 +207,7 @@ impl Delta {
         }
         chunks.extend_from_slice(&self.chunks[copied..]);
         if chunks.is_empty() {
-            for number in 0..self.filter.memory().div_ceil(CHUNK_BYTES) {
+            for number in 0..self.filter.memory().div_ceil(FILTER_PIECE_BYTES) {
                 rows.delete(Kind::Filter.key(self.id, number as u32));
             }
             return Ok(None);
@@ -278,7 +281,9 @@ pub(super) struct DeltaBuilder {
     id: u64,
     chunks: Vec<Arc<ChunkInfo>>,
     filter: DeltaFilter,
+    /// The chunk that is being filled, and the number of its changes.
     open: Vec<u8>,
+    open_changes: usize,
     /// Finished chunks. The caller may write them ahead: they mean nothing without the index.
     pub(super) rows: DeltaRows,
 }
@@ -289,23 +294,39 @@ impl DeltaBuilder {
             id,
             chunks: Vec::new(),
             filter: DeltaFilter::with_room_for(changes),
-            open: Vec::with_capacity(CHUNK_BYTES),
+            open: Vec::new(),
+            open_changes: 0,
             rows: DeltaRows::default(),
         }
     }
 
     pub(super) fn push(&mut self, change: KeyChange<'_>) -> Result<()> {
-        if self.open.len() + change.bytes() > CHUNK_BYTES {
+        if self.open.len() + change.bytes() > self.open_bytes_max() {
             self.end_chunk()?;
         }
         self.filter.insert(filter::hash(change.key));
         change.append_to(&mut self.open);
+        self.open_changes += 1;
         Ok(())
+    }
+
+    /// A chunk that has enough changes only fills the size that it has reached.
+    fn open_bytes_max(&self) -> usize {
+        let [.., largest] = CHUNK_SIZES;
+        if self.open_changes < CHUNK_CHANGES {
+            return largest;
+        }
+        let reached = CHUNK_SIZES
+            .into_iter()
+            .find(|size| *size >= self.open.len());
+        reached.unwrap_or(largest)
     }
 
     fn end_chunk(&mut self) -> Result<()> {
         if !self.open.is_empty() {
-            let bytes = std::mem::replace(&mut self.open, Vec::with_capacity(CHUNK_BYTES));
+            let bytes = self.open.clone();
+            self.open.clear();
+            self.open_changes = 0;
             let number = self.chunks.len() as u32;
             self.chunks.push(Arc::new(ChunkInfo::of(number, &bytes)?));
             self.rows.put(Kind::Chunk.key(self.id, number), bytes);
@@ -319,7 +340,7 @@ impl DeltaBuilder {
         if self.chunks.is_empty() {
             return Ok((None, self.rows));
         }
-        for (number, piece) in (0..).zip(self.filter.encode().chunks(CHUNK_BYTES)) {
+        for (number, piece) in (0..).zip(self.filter.encode().chunks(FILTER_PIECE_BYTES)) {
             let key = Kind::Filter.key(self.id, number);
             self.rows.put(key, piece.to_vec());
         }

@@ -15,8 +15,15 @@ use crate::storage::{Error, ErrorKind, Op, Result};
 pub(super) const PREFIX: &[u8] = b"\xffdelta";
 pub(super) const END: &[u8] = b"\xffdeltb";
 
-/// A chunk of this size fills two pages of a B-tree. Only a single change makes a larger one.
-pub(super) const CHUNK_BYTES: usize = 8000;
+/// The sizes of a chunk, which fill two, four and eight pages of a B-tree. A chunk grows to the next
+/// one until it holds [`CHUNK_CHANGES`]. Only a single change makes a larger one.
+///
+/// A cloud volume charges one operation for any of them, but a lookup copies the whole chunk.
+pub(super) const CHUNK_SIZES: [usize; 3] = [8000, (16 << 10) - 128, (32 << 10) - 128];
+pub(super) const CHUNK_CHANGES: usize = 32;
+
+/// The size of a stored filter's pieces. It is part of the format.
+pub(super) const FILTER_PIECE_BYTES: usize = 8000;
 
 /// The longest key in a delta, since the index holds two for each chunk.
 const KEY_BYTES_MAX: usize = 1 << 10;

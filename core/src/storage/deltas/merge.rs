@@ -9,9 +9,6 @@ use super::format::{self, KeyChange, PREFIX};
 use crate::lock::Locked as _;
 use crate::storage::{Flow, Result};
 
-/// The most bytes of keys and values in one step.
-const STEP_BYTES_MAX: usize = 4 << 20;
-
 impl DeltaEngine {
     /// Runs a step, and returns whether it did. It does not without a delta, or on a disk without room.
     pub(in crate::storage) fn merge(&self) -> Result<bool> {
@@ -38,11 +35,12 @@ impl DeltaEngine {
         };
         let mut hand = self.hand.locked();
         let changes_min = self.changes_min.unwrap_or(usize::MAX);
-        let mut room = self.limits_in_force()?.step(changes_min);
+        let limits = self.limits_in_force()?;
+        let mut room = limits.step(changes_min);
         let (mut taken, mut next) = (Vec::new(), None);
         view.for_each_slice((&hand, PREFIX), false, |slice| {
             for change in slice {
-                if room == 0 || taken.len() >= STEP_BYTES_MAX {
+                if room == 0 || taken.len() >= limits.step_bytes() {
                     next = Some(change.key.to_vec());
                     return Ok(Flow::Stop);
                 }

@@ -19,13 +19,17 @@ const DELTAS_CROWDED: usize = 36;
 /// are most of the changes.
 pub const DELETIONS_MAX: usize = 3 << 16;
 
-/// Cutting a key rewrites a chunk in each delta that has it. A flush with more such cuts becomes a
+/// Cutting a key rewrites a chunk in each delta that has it. A flush that would rewrite more becomes a
 /// delta. The second limit holds while a delta is unwelcome, and bounds the memory of the chunks.
-const CUTS_FEW: usize = 256;
-const CUTS_MAX: usize = 2048;
+const CUT_BYTES_FEW: usize = 2_048_000;
+const CUT_BYTES_MAX: usize = 8 * CUT_BYTES_FEW;
 
 /// A merge step ends at this many times the changes of the smallest first delta.
 const STEP_FACTOR: usize = 2;
+
+/// A step rewrites the chunk at its edge in each delta, so it takes as many bytes as memory allows.
+const STEP_BYTES_MIN: usize = 4 << 20;
+const STEP_BYTES_MAX: usize = 16 << 20;
 
 /// What the node has room for. A merge is due at either size.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -86,12 +90,12 @@ impl DeltaLimits {
         counts.deltas >= DELTAS_MAX || counts.memory / 2 > self.memory
     }
 
-    /// The most cuts that a flush makes rather than add a delta.
-    pub(super) fn cuts_max(&self, counts: &DeltaCounts) -> usize {
+    /// The most bytes of chunks that a flush rewrites rather than add a delta.
+    pub(super) fn cut_bytes_max(&self, counts: &DeltaCounts) -> usize {
         if counts.bytes < self.bytes && counts.deltas < DELTAS_CROWDED {
-            CUTS_FEW
+            CUT_BYTES_FEW
         } else {
-            CUTS_MAX
+            CUT_BYTES_MAX
         }
     }
 
@@ -99,6 +103,12 @@ impl DeltaLimits {
     pub(super) fn step(&self, changes_min: usize) -> usize {
         let step = changes_min.saturating_mul(STEP_FACTOR);
         step.min(self.step_changes).max(1)
+    }
+
+    /// The bytes of keys and values in one merge step.
+    pub(super) fn step_bytes(&self) -> usize {
+        let room = usize::try_from(self.bytes).unwrap_or(usize::MAX);
+        room.min(self.memory).clamp(STEP_BYTES_MIN, STEP_BYTES_MAX)
     }
 }
 

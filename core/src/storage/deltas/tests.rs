@@ -130,8 +130,9 @@ fn random_changes(random: &mut StdRng, index: u64) -> Changes {
     let change = |_| {
         let bytes = match random.random_range(0..200) {
             0 => Some(70_000),
-            1..4 => Some(random.random_range(2000..20_000)),
-            4..50 => None,
+            1..3 => Some(random.random_range(16_200..16_400)),
+            3..10 => Some(random.random_range(1000..34_000)),
+            10..50 => None,
             50..60 => Some(0),
             _ => Some(random.random_range(1..400)),
         };
@@ -222,12 +223,53 @@ fn chunks_that_were_written_ahead_of_a_crash_are_invisible_and_get_deleted() {
         // The leftovers of earlier crashes, one piece, and then the index.
         bench.writes_left.store(3, SeqCst);
         deltas.write(&ops(&changes), &mark(2)).unwrap_err();
-        assert!(bench.engine.memory.len() > 200);
+        assert!(bench.engine.memory.len() > 50);
         let deltas = bench.open();
         assert_eq!(deltas.mark().unwrap(), mark(1));
         assert_eq!(entries(&deltas), before);
         fill(&deltas, 0..CHANGES_MIN, 3);
         assert!(bench.engine.memory.len() < 10);
+    }
+}
+
+#[test]
+fn a_chunk_grows_with_its_values_and_only_those_above_16_kib_go_to_their_pages() {
+    let sizes = [
+        (100, 8000),
+        (400, 16_256),
+        (1000, 32_640),
+        (3968, 32_640),
+        (16_256, 32_640),
+    ];
+    for (value_bytes, chunk_bytes) in sizes {
+        let bench = Bench::new();
+        let deltas = bench.open();
+        let mut changes: Changes = (0..200)
+            .map(|n| (key(n), Some(vec![1; value_bytes])))
+            .collect();
+        changes.insert(key(200), Some(vec![1; 16_384]));
+        deltas.write(&ops(&changes), &mark(1)).unwrap();
+        assert_eq!(bench.own_writes.load(SeqCst), 1, "{value_bytes}");
+        let stored = Delta::load_all(&*bench.engine).unwrap();
+        let (_, full_chunks) = stored[0].chunks.split_last().unwrap();
+        for chunk in full_chunks {
+            let room = chunk_bytes - chunk.bytes as usize;
+            assert!(room < value_bytes + 10, "{value_bytes}: {}", chunk.bytes);
+        }
+    }
+}
+
+#[test]
+fn a_small_flush_becomes_a_delta_if_its_cuts_would_rewrite_many_bytes() {
+    for (value_bytes, expected_deltas) in [(100, 6), (4000, 7)] {
+        let deltas = Bench::new().open();
+        for index in 1..=6 {
+            let value = |n| (key(n), Some(vec![1; value_bytes]));
+            let changes: Changes = (0..64).map(value).collect();
+            deltas.write(&ops(&changes), &mark(index)).unwrap();
+        }
+        fill(&deltas, 0..CHANGES_MIN - 1, 7);
+        assert_eq!(deltas.counts().deltas, expected_deltas);
     }
 }
 

@@ -30,17 +30,16 @@ impl DeltaView {
         sum
     }
 
-    /// The number of deltas that may have the key.
-    pub(super) fn holders(&self, key: &[u8]) -> usize {
-        let (hash, deltas) = (filter::hash(key), self.deltas.iter());
-        deltas
-            .filter_map(|delta| delta.chunk_for(hash, key))
-            .count()
+    /// The chunks that may have the key.
+    pub(super) fn chunks_for(&self, key: &[u8]) -> impl Iterator<Item = &ChunkInfo> {
+        let hash = filter::hash(key);
+        let deltas = self.deltas.iter();
+        deltas.filter_map(move |delta| delta.chunk_for(hash, key))
     }
 
     /// `false` means that no delta has the key.
     pub(super) fn may_hold(&self, key: &[u8]) -> bool {
-        self.holders(key) > 0
+        self.chunks_for(key).next().is_some()
     }
 
     /// The deltas without the keys of `cut`. Adds the writes that make them so to `rows`.

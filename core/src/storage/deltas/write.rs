@@ -6,14 +6,14 @@
 use std::sync::Arc;
 
 use super::delta::{Cut, Delta, DeltaBuilder, DeltaRows, KeyRange};
-use super::format::{END, KeyChange, Kind, PREFIX};
+use super::format::{CHUNK_SIZES, ChunkInfo, END, KeyChange, Kind, PREFIX};
 use super::policy::is_mostly_deletions;
 use super::view::DeltaView;
 use super::{Contents, DeltaEngine};
 use crate::storage::{Mark, Op, Read as _, Result, between, continue_if};
 
-/// A larger change fills half a page by itself, so a delta would only copy it twice.
-const SMALL_CHANGE_BYTES: usize = 2 << 10;
+/// A larger change would have a chunk to itself, so a delta would only copy it twice.
+const SMALL_CHANGE_BYTES: usize = CHUNK_SIZES[CHUNK_SIZES.len() - 1] / 2;
 
 /// The chunks of a new delta are written ahead in pieces of this size, which bounds their memory.
 const PIECE_BYTES: usize = 2 << 20;
@@ -45,10 +45,13 @@ impl DeltaEngine {
         let pays = self.changes_min.is_some_and(|min| small.changes >= min)
             && !is_mostly_deletions(small.deletions, small.changes);
         let has_many_cuts = |view: Arc<DeltaView>| {
-            let (cuts_max, mut cuts) = (limits.cuts_max(&view.counts()), 0);
+            let cut_bytes_max = limits.cut_bytes_max(&view.counts());
+            let mut cut_bytes = 0;
             batch.iter().filter_map(KeyChange::of).any(|change| {
-                cuts += view.holders(change.key);
-                cuts > cuts_max
+                // A short chunk costs its pages too.
+                let rewritten = |chunk: &ChunkInfo| (chunk.bytes as usize).max(CHUNK_SIZES[0]);
+                cut_bytes += view.chunks_for(change.key).map(rewritten).sum::<usize>();
+                cut_bytes > cut_bytes_max
             })
         };
         Ok((is_allowed && pays || view.is_some_and(has_many_cuts)) && is_ascending(batch))
