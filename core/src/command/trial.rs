@@ -15,6 +15,23 @@ pub fn leads_to_pages(view: &View<'_>, key: &[u8]) -> Result<bool, Failure> {
     Ok(view.has_pages(key)? || Catalog::read(view)?.covers(key))
 }
 
+/// The keys whose values a command may read one after the other, because it has several or gets no trial.
+pub fn values_to_fetch<'a>(spec: &Spec, args: &[&'a [u8]]) -> Vec<&'a [u8]> {
+    let keys = spec
+        .keys_with_flags(args)
+        .filter(|(_, flags)| flags.reads());
+    let keys: Vec<_> = keys.map(|(position, _)| args[position]).collect();
+    if keys.len() == 1 && can_try(spec, args) {
+        return Vec::new();
+    }
+    keys
+}
+
+/// Reads one of those values, if it is a short string or document in pages.
+pub fn fetch_value(view: &View<'_>, key: &[u8]) -> Result<(), Failure> {
+    view.warm_short_value(key)
+}
+
 pub fn can_try(spec: &Spec, args: &[&[u8]]) -> bool {
     // A value that is only replaced needs none of its pages.
     let needs_pages = |(_, flags)| flags != KeyFlags::OVERWRITE;

@@ -16,6 +16,7 @@ pub(crate) mod libraries;
 mod limits;
 mod live_size;
 mod lookahead;
+mod page_sizes;
 mod paged_value;
 mod record;
 mod slots;

@@ -1,103 +1,146 @@
 //! A large string or document, stored apart from its record.
 //!
-//! The record holds the length and the id of the pages, so a command that needs only the key reads
-//! and writes no byte of the value. The pages are numbered from 0, and all but the last are full.
-//! They have an owner row, as those of a collection have.
+//! The record holds the length, the id of the pages and at most a short tail (see `page_sizes`). So a
+//! command that needs only the key costs the same at any length. The pages are numbered from 0, and
+//! have an owner row, as those of a collection have.
 //!
 //! The length names every page. A new value therefore overwrites the pages of the old one, and a
 //! removal deletes them at once. Through the garbage queue, every version of a busy key would reach
 //! the engine.
+//!
+//! ```text
+//! payload = length u64                   pages of equal sizes
+//!         | length u64 | 1 u8 | tail     fitted pages
+//! ```
 
 use std::ops::{ControlFlow, Range};
 
+use super::page_sizes::PageSizes;
 use super::source::Source;
 use super::{Failure, Kind, encoding};
 use crate::storage::{self, Fetched, Read as _};
 use crate::work::{self, Work};
 
-/// A longer value gets pages. A shorter one is read with its record, which saves a cold GET a wait.
-pub(super) const INLINE_VALUE_BYTES_MAX: usize = 8 << 10;
-
-/// Larger pages make a cold GET cheaper, and a cold GETRANGE dearer. The table would not cache them.
-///
-/// With its key and an engine's header, a page stays below a power of two. Every engine can store
-/// it, since it is no longer than its value.
-pub(super) const STRING_PAGE_BYTES: usize = (256 << 10) - 128;
-
-/// A document is always read whole, and a single page is parsed without a copy.
-pub(super) const DOCUMENT_PAGE_BYTES: usize = (4 << 20) - 128;
-
 /// The pages that are fetched together from a slow engine.
 const WINDOW_PAGES: usize = 16;
+
+const FITTED: u8 = 1;
+
+/// The payload of a paged value's record.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct PagedPayload<'a> {
+    pub(super) len: u64,
+    pub(super) sizes: PageSizes,
+    pub(super) tail: &'a [u8],
+}
+
+impl<'a> PagedPayload<'a> {
+    /// `None` if it is malformed.
+    #[inline]
+    pub(super) fn decode(payload: &'a [u8]) -> Option<Self> {
+        let (len, rest) = payload.split_first_chunk()?;
+        let len = u64::from_le_bytes(*len);
+        let (sizes, tail) = match rest {
+            [] => (PageSizes::Equal, rest),
+            [FITTED, tail @ ..] => (PageSizes::Fitted, tail),
+            _ => return None,
+        };
+        (tail.len() as u64 <= len).then_some(PagedPayload { len, sizes, tail })
+    }
+
+    pub(super) fn encode(self) -> Vec<u8> {
+        let rule: &[u8] = match self.sizes {
+            PageSizes::Equal => &[],
+            PageSizes::Fitted => &[FITTED],
+        };
+        [&self.len.to_le_bytes(), rule, self.tail].concat()
+    }
+
+    /// The total size of the pages.
+    pub(super) fn page_bytes(self) -> u64 {
+        self.len - self.tail.len() as u64
+    }
+}
 
 #[derive(Debug, Clone, Copy)]
 pub(super) struct PagedValue {
     pub(super) id: u64,
     pub(super) len: usize,
     pub(super) kind: Kind,
+    pub(super) sizes: PageSizes,
 }
 
 impl PagedValue {
-    /// The payload of its record.
-    pub(super) fn payload(self) -> [u8; 8] {
-        (self.len as u64).to_le_bytes()
+    /// The number and the byte range of each page, from the one that holds `offset` on.
+    pub(super) fn pages_from(
+        self,
+        offset: usize,
+    ) -> impl Iterator<Item = (usize, Range<usize>)> + Clone {
+        self.sizes.pages(self.kind, self.len, offset)
     }
 
-    pub(super) fn page_bytes(self) -> usize {
-        if self.kind == Kind::Json {
-            DOCUMENT_PAGE_BYTES
-        } else {
-            STRING_PAGE_BYTES
-        }
-    }
-
-    pub(super) fn page_count(self) -> usize {
-        self.len.div_ceil(self.page_bytes())
+    /// Whether one page holds all of it.
+    pub(super) fn is_one_page(self) -> bool {
+        self.pages_from(0).next() == Some((0, 0..self.len))
     }
 
     pub(super) fn page_key(self, number: usize) -> [u8; 15] {
         encoding::page_key(self.id, number as u64)
     }
 
-    /// Lends the bytes in `range`, which must end within the value, page by page.
+    /// Lends the bytes in `range`, which must end within the value, piece by piece.
     pub(super) fn visit(
         self,
         source: Source<'_>,
+        tail: &[u8],
         range: Range<usize>,
         out: &mut dyn FnMut(&[u8]) -> ControlFlow<()>,
     ) -> Result<(), Failure> {
         if range.is_empty() {
             return Ok(());
         }
-        let pages = range.start / self.page_bytes()..range.end.div_ceil(self.page_bytes());
-        for first in pages.clone().step_by(WINDOW_PAGES) {
-            let window = first..pages.end.min(first + WINDOW_PAGES);
-            let _fetched = self.fetch(source, &window);
-            for number in window {
-                if self.visit_page(source, number, &range, out)?.is_break() {
+        let wanted = self.pages_from(range.start);
+        let mut wanted = wanted.take_while(|(_, page)| page.start < range.end);
+        let mut visited_to = range.start;
+        while let Some((first, _)) = wanted.clone().next() {
+            let count = wanted.clone().take(WINDOW_PAGES).count();
+            let _fetched = self.fetch(source, &(first..first + count));
+            for (number, page) in wanted.by_ref().take(count) {
+                visited_to = page.end;
+                if self
+                    .visit_page(source, number, page, &range, out)?
+                    .is_break()
+                {
                     return Ok(());
                 }
             }
         }
+        if visited_to < range.end {
+            let tail_start = self.len - tail.len();
+            let skipped = visited_to.checked_sub(tail_start);
+            let skipped =
+                skipped.ok_or_else(|| Failure::corrupt("the tail of a value is too short"))?;
+            _ = out(&tail[skipped..range.end - tail_start]);
+        }
         Ok(())
     }
 
+    /// Lends the part of a page that lies in `range`.
     fn visit_page(
         self,
         source: Source<'_>,
         number: usize,
+        page: Range<usize>,
         range: &Range<usize>,
         out: &mut dyn FnMut(&[u8]) -> ControlFlow<()>,
     ) -> Result<ControlFlow<()>, Failure> {
-        let offset = number * self.page_bytes();
-        let page_len = self.page_bytes().min(self.len - offset);
-        let wanted = range.start.saturating_sub(offset)..page_len.min(range.end - offset);
-        Work::Read.count(page_len);
+        let wanted = range.start.saturating_sub(page.start)..page.end.min(range.end) - page.start;
+        Work::Read.count(page.len());
         work::check_limit().map_err(storage::Error::from)?;
         let mut flow = None;
-        source.get(&self.page_key(number), &mut |page| {
-            if page.len() == page_len {
-                flow = Some(out(&page[wanted.clone()]));
+        source.get(&self.page_key(number), &mut |bytes| {
+            if bytes.len() == page.len() {
+                flow = Some(out(&bytes[wanted.clone()]));
             }
         })?;
         flow.ok_or_else(|| Failure::corrupt("a page of a value is missing or has the wrong length"))

@@ -8,11 +8,12 @@
 //! | 1 | expires at ms u64 |
 //! | 2 | created index u64, created ordinal u32; never written |
 //! | 4 | none: the payload is a collection rather than the bytes of a string or document |
-//! | 8 | the id of its pages u64. Without flag 4 they hold the value, and the payload is its length u64 |
+//! | 8 | the id of its pages u64. Without flag 4 they hold the value, and `paged_value` has the payload |
 //! | 16 | the first and the last deadline of a hash's fields, ms u64 each |
 //! | 32 | the time of its row in the expiry index, if that is before the expiry, ms u64 |
 
-use super::paged_value::PagedValue;
+use super::page_sizes::PageSizes;
+use super::paged_value::{PagedPayload, PagedValue};
 use super::{Failure, collection, corruption};
 use crate::storage;
 
@@ -133,6 +134,8 @@ pub(super) struct Header {
     pub(super) layout: Layout,
     /// The total size of its pages.
     pub(super) page_bytes: u64,
+    /// How a string or document is divided, if it has pages and is no collection.
+    page_sizes: Option<PageSizes>,
     /// The time of its row in the expiry index, if the TTL has been extended since. See `lookahead`.
     pub(super) early_row_ms: Option<u64>,
 }
@@ -188,7 +191,7 @@ impl Layout {
         if self.structured {
             collection::page_bytes(payload)
         } else if self.pages.is_some() {
-            payload.try_into().ok().map(u64::from_le_bytes)
+            PagedPayload::decode(payload).map(PagedPayload::page_bytes)
         } else {
             Some(0)
         }
@@ -206,9 +209,9 @@ impl Layout {
 
 impl Header {
     pub(super) fn paged_value(&self) -> Option<PagedValue> {
-        let id = self.layout.pages.filter(|_| !self.layout.structured)?;
         Some(PagedValue {
-            id,
+            id: self.layout.pages?,
+            sizes: self.page_sizes?,
             kind: self.meta.kind,
             len: self.meta.payload_len,
         })
@@ -310,6 +313,7 @@ fn decode_known(record: &[u8]) -> Option<(Header, &[u8])> {
             ..Layout::default()
         },
         page_bytes: 0,
+        page_sizes: None,
         early_row_ms: None,
     };
     if flags & FLAG_EXPIRES != 0 {
@@ -338,7 +342,9 @@ fn decode_known(record: &[u8]) -> Option<(Header, &[u8])> {
     if !header.layout.is_inline() {
         header.page_bytes = header.layout.page_bytes(rest)?;
         if !structured {
-            header.meta.payload_len = header.page_bytes as usize;
+            let paged = PagedPayload::decode(rest)?;
+            header.meta.payload_len = paged.len as usize;
+            header.page_sizes = Some(paged.sizes);
         } else if kind == Kind::String {
             header.meta.payload_len = word(&mut collection::sized(rest, &mut 0)?)? as usize;
         }

@@ -180,6 +180,20 @@ fn replaced_as_a_whole(path: &Path) -> bool {
     name == "NODE" || name == "FORMAT" || name.ends_with(".snap")
 }
 
+/// The value of `key:N`. Every fourth one has a size that is stored in another way: in its record, in
+/// a page, in a page with a tail, or in several pages, with and without a place in deltas.
+fn value_of(key: &str) -> String {
+    const SIZES: [usize; 7] = [1200, 1201, 4266, 16_256, 17_000, 25_000, 100_000];
+    let number: usize = key.trim_start_matches("key:").parse().unwrap();
+    if !number.is_multiple_of(4) {
+        return key.to_owned();
+    }
+    key.chars()
+        .cycle()
+        .take(SIZES[number % SIZES.len()])
+        .collect()
+}
+
 /// The acknowledged writes.
 #[derive(Default)]
 struct Acknowledged {
@@ -194,7 +208,7 @@ impl Acknowledged {
         };
         while !stop.load(Ordering::Relaxed) {
             let key = format!("key:{}", self.next.fetch_add(1, Ordering::Relaxed));
-            match client.try_call(&["SET", &key, &key]) {
+            match client.try_call(&["SET", &key, &value_of(&key)]) {
                 Ok(Reply::Ok) => self.keys.lock().unwrap().push(key),
                 // The write was not acknowledged.
                 Ok(_) => {}
@@ -211,7 +225,7 @@ impl Acknowledged {
     fn missing(&self, node: &Node) -> usize {
         let mut client = node.client();
         let keys = self.keys.lock().unwrap();
-        let absent = |key: &&String| client.call(&["GET", key]) != Reply::bulk((*key).clone());
+        let absent = |key: &&String| client.call(&["GET", key]) != Reply::bulk(value_of(key));
         keys.iter().filter(absent).count()
     }
 }

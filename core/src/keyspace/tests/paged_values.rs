@@ -3,16 +3,16 @@
 use crate::command::data::random::Random;
 use crate::command::test_client::TestClient;
 use crate::keyspace::encoding::{GARBAGE, OWNER, PAGE};
-use crate::keyspace::paged_value::{
-    DOCUMENT_PAGE_BYTES, INLINE_VALUE_BYTES_MAX, STRING_PAGE_BYTES,
+use crate::keyspace::page_sizes::{
+    DOCUMENT_PAGE_BYTES, EQUAL_INLINE_BYTES_MAX, INLINE_VALUE_BYTES_MAX, STRING_PAGE_BYTES,
 };
 use crate::keyspace::transfer::Exporter;
 use crate::keyspace::{SlotRange, Sweeper};
-use crate::level::{PAGED_VALUES_LEVEL, WORK_LEVEL};
+use crate::level::{FITTED_PAGES_LEVEL, PAGED_VALUES_LEVEL, WORK_LEVEL};
 use crate::rdb::export;
 use crate::storage::fixtures::entries;
 
-const LENGTHS: [usize; 7] = [
+const LENGTHS: [usize; 13] = [
     3,
     INLINE_VALUE_BYTES_MAX,
     INLINE_VALUE_BYTES_MAX + 1,
@@ -20,6 +20,13 @@ const LENGTHS: [usize; 7] = [
     STRING_PAGE_BYTES,
     STRING_PAGE_BYTES + 1,
     2 * STRING_PAGE_BYTES + 9,
+    EQUAL_INLINE_BYTES_MAX,
+    EQUAL_INLINE_BYTES_MAX + 1,
+    // The end of a first page, a page with a tail, two pages with a tail, and three pages.
+    3968,
+    4266,
+    25_000,
+    100_000,
 ];
 
 /// No two of its pages are equal.
@@ -44,9 +51,19 @@ fn assert_no_page_is_left(client: &TestClient) {
 }
 
 #[test]
-fn a_command_on_the_key_touches_no_byte_of_the_value() {
-    let mut client = TestClient::at_level(PAGED_VALUES_LEVEL);
-    let value = text(1 << 20);
+fn a_command_on_the_key_touches_no_page() {
+    for (level, len) in [
+        (PAGED_VALUES_LEVEL, 1 << 20),
+        (FITTED_PAGES_LEVEL, 1 << 20),
+        (FITTED_PAGES_LEVEL, 6000),
+    ] {
+        assert_commands_on_the_key_are_cheap(level, len);
+    }
+}
+
+fn assert_commands_on_the_key_are_cheap(level: u16, len: usize) {
+    let mut client = TestClient::at_level(level);
+    let value = text(len);
     for fill in [
         format!("SET k {value}"),
         format!("JSON.SET k $ \"{value}\""),
@@ -72,7 +89,7 @@ fn a_command_on_the_key_touches_no_byte_of_the_value() {
         }
     }
     client.run(&format!("SET k {value}"));
-    assert!(client.work_of("STRLEN k") < 100);
+    assert!((client.work_of("STRLEN k") as usize) < INLINE_VALUE_BYTES_MAX);
     client.run("GETRANGE k 500000 500009");
     assert!(client.read_bytes < STRING_PAGE_BYTES + 1000);
 }
@@ -109,9 +126,11 @@ fn random_commands_answer_as_at_level_11_and_leak_no_page() {
     let mut clients = [WORK_LEVEL; 2].map(TestClient::at_level);
     let mut random = Random::new(1);
     let mut pick = |len: usize| random.below(len as u64) as usize;
-    for step in 0..1200 {
-        if step == 60 {
-            clients[1].level = PAGED_VALUES_LEVEL;
+    for step in 0..3000 {
+        match step {
+            60 => clients[1].level = PAGED_VALUES_LEVEL,
+            1000 => clients[1].level = FITTED_PAGES_LEVEL,
+            _ => {}
         }
         let template = commands[pick(commands.len())];
         let words = template.split(' ').map(|word| match word {
@@ -162,6 +181,46 @@ fn an_old_record_changes_form_at_its_next_write_and_exports_alike() {
     assert!(client.changed_bytes < 1000);
     client.reload_from_snapshot();
     assert!(exported(&mut client) == before);
+
+    client.run("PEXPIRE k7 100");
+    assert!(!has_pages(&mut client, "k7"));
+    client.level = FITTED_PAGES_LEVEL;
+    client.run("PERSIST k7");
+    assert!(has_pages(&mut client, "k7"));
+    client.reload_from_snapshot();
+    assert!(exported(&mut client) == before);
+}
+
+#[test]
+fn every_range_around_the_borders_of_pages_and_tail_is_read_right() {
+    let mut client = TestClient::at_level(FITTED_PAGES_LEVEL);
+    let value = text(25_000);
+    client.run(&format!("SET k {value}"));
+    let borders = [1, 16_256, 24_320, 24_999];
+    let offsets = borders.map(|border| [border - 1, border]).concat();
+    for &first in &offsets {
+        for &last in offsets.iter().filter(|last| **last >= first) {
+            client.run(&format!("SET part {}", &value[first..=last]));
+            let part = client.run(&format!("GETRANGE k {first} {last}"));
+            assert!(part == client.run("GET part"), "{first}..={last}");
+        }
+    }
+}
+
+#[test]
+fn only_a_target_of_their_level_takes_fitted_pages() {
+    let mut source = TestClient::at_level(FITTED_PAGES_LEVEL);
+    source.run(&format!("SET k {} EX 100", text(25_000)));
+    let mut exporter = Exporter::new(SlotRange::ALL);
+    let chunk = source.transact(|txn| exporter.chunk(&txn.view(), 100_000).unwrap());
+    let load = |target: &mut TestClient| {
+        target.transact(|txn| txn.load_chunk(SlotRange::ALL, &chunk).unwrap())
+    };
+    assert!(!load(&mut TestClient::at_level(FITTED_PAGES_LEVEL - 1)));
+    let mut target = TestClient::at_level(FITTED_PAGES_LEVEL);
+    assert!(load(&mut target));
+    target.reload_from_snapshot();
+    assert_eq!(digest(&mut target), digest(&mut source));
 }
 
 #[test]

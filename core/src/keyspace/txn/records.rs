@@ -165,12 +165,13 @@ impl Txn<'_> {
         {
             return self.remove(place, key, old);
         }
-        if !self.needs_pages(&value) {
+        let Some(sizes) = self.page_sizes_for(&value) else {
             return self.put_record(place, key, old, value);
-        }
-        let paged = self.write_value_pages(&value, old.and_then(|old| old.paged_value()));
+        };
+        let old_pages = old.and_then(|old| old.paged_value());
+        let (id, payload) = self.write_value_pages(&value, sizes, old_pages);
         let layout = Layout {
-            pages: Some(paged.id),
+            pages: Some(id),
             ..value.layout
         };
         self.put_record(
@@ -179,7 +180,7 @@ impl Txn<'_> {
             old,
             Value {
                 layout,
-                payload: &paged.payload(),
+                payload: &payload,
                 ..value
             },
         );

@@ -4,11 +4,11 @@ use super::Txn;
 use super::records::Value;
 use crate::keyspace::collection::{put_sized, put_varint, sized, varint};
 use crate::keyspace::encoding::{self, Place};
+use crate::keyspace::paged_value::PagedPayload;
 use crate::keyspace::record::{FieldDeadlines, Header, Kind, Layout};
 use crate::keyspace::slots::{KEPT_KEY, OWNED_KEY, WRITTEN_PREFIX};
 use crate::keyspace::transfer::{FIELDS, PAGE, PAGED, PAGES, RECORD, STRUCTURED};
 use crate::keyspace::{Db, Failure, Phase, SlotRange, SlotSet, SlotState, watch};
-use crate::level::PAGED_VALUES_LEVEL;
 use crate::storage::Flow;
 
 /// A value whose pages are arriving.
@@ -180,8 +180,9 @@ impl Txn<'_> {
                 let page_bytes = pages.as_ref().map_or(0, |pages| pages.page_bytes);
                 value.layout.pages = pages.as_ref().map(|pages| pages.id);
                 let is_whole = value.layout.page_bytes(value.payload) == Some(page_bytes);
-                let is_known =
-                    value.layout.structured || !has_pages || self.level >= PAGED_VALUES_LEVEL;
+                let is_known = value.layout.structured
+                    || !has_pages
+                    || self.level >= PagedPayload::decode(value.payload)?.sizes.first_level();
                 if !fits || !is_whole || !is_known {
                     return None;
                 }

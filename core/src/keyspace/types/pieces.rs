@@ -5,15 +5,15 @@ use std::ops::{ControlFlow, Range};
 
 use super::string::{append_to, visit_chunks};
 use crate::keyspace::collection::Collection;
-use crate::keyspace::paged_value::PagedValue;
+use crate::keyspace::paged_value::{PagedPayload, PagedValue};
 use crate::keyspace::record::Header;
 use crate::keyspace::source::Source;
 use crate::keyspace::{Failure, Kind, View};
 use crate::{allowance, storage};
 
 pub(in crate::keyspace) enum ValuePieces<'a> {
-    /// A large value that was written whole.
-    Pages(Source<'a>, PagedValue),
+    /// A large value that was written whole, and its tail.
+    Pages(Source<'a>, PagedValue, Vec<u8>),
     /// A string after a partial write, and its length.
     Chunks(Box<Collection<'a>>, usize),
 }
@@ -33,12 +33,15 @@ impl<'a> ValuePieces<'a> {
                 header.meta.payload_len,
             )));
         }
-        Ok(header.paged_value().map(|value| Self::Pages(source, value)))
+        Ok(header.paged_value().map(|value| {
+            let paged = PagedPayload::decode(payload).expect("the header was made from it");
+            Self::Pages(source, value, paged.tail.to_vec())
+        }))
     }
 
     pub(in crate::keyspace) fn len(&self) -> usize {
         match self {
-            Self::Pages(_, value) => value.len,
+            Self::Pages(_, value, _) => value.len,
             Self::Chunks(_, len) => *len,
         }
     }
@@ -50,7 +53,7 @@ impl<'a> ValuePieces<'a> {
         out: &mut dyn FnMut(&[u8]) -> ControlFlow<()>,
     ) -> Result<(), Failure> {
         match self {
-            Self::Pages(source, value) => value.visit(*source, range, out),
+            Self::Pages(source, value, tail) => value.visit(*source, tail, range, out),
             Self::Chunks(chunks, _) => visit_chunks(chunks, range, out),
         }
     }
@@ -85,8 +88,8 @@ impl View<'_> {
         })?;
         match pieces.transpose()?.flatten() {
             None => {}
-            Some(ValuePieces::Pages(source, value)) if value.page_count() == 1 => {
-                value.visit(source, 0..value.len, &mut |page| {
+            Some(ValuePieces::Pages(source, value, _)) if value.is_one_page() => {
+                value.visit(source, &[], 0..value.len, &mut |page| {
                     result = Some(read(Cow::Borrowed(page)));
                     ControlFlow::Continue(())
                 })?;

@@ -141,8 +141,10 @@ impl Txn<'_> {
             usize::max,
         );
         self.check(What::Value, len)?;
-        if let Some(value) = header.and_then(|header| header.paged_value()) {
-            payload = ValuePieces::Pages(view.source(), value).load()?;
+        if let Some(header) = header.filter(|header| header.paged_value().is_some())
+            && let Some(pieces) = ValuePieces::open(view.source(), &header, &payload)?
+        {
+            payload = pieces.load()?;
         }
         if len <= FLAT_BYTES_MAX || self.level() < DATA_TYPES_LEVEL {
             payload.resize(len, 0);

@@ -11,6 +11,9 @@ const WINDOW_MAX: usize = 64;
 /// A scan of a larger collection overlaps its own reads.
 const FIRST_PAGES_BYTES: usize = 16 << 10;
 
+/// The longest string or document that is fetched although its command might not read it.
+const SHORT_VALUE_BYTES_MAX: usize = 32 << 10;
+
 impl<'a> View<'a> {
     pub(crate) fn can_read_ahead(&self) -> bool {
         self.source.can_read_ahead()
@@ -53,6 +56,19 @@ impl<'a> View<'a> {
             }
             item
         })
+    }
+
+    /// Brings the pages of the string or document at `key` into memory, unless it is long.
+    pub(crate) fn warm_short_value(&self, key: &[u8]) -> Result<(), Failure> {
+        let value = self
+            .peek(key, &mut |header, _| header.paged_value())?
+            .flatten();
+        if let Some(value) = value.filter(|value| value.len <= SHORT_VALUE_BYTES_MAX) {
+            for (number, _) in value.pages_from(0) {
+                self.source.get(&value.page_key(number), &mut |_| {})?;
+            }
+        }
+        Ok(())
     }
 
     /// Brings the first pages of the value at `key` into memory.

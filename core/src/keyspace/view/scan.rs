@@ -2,7 +2,7 @@
 
 use super::View;
 use crate::keyspace::encoding::Place;
-use crate::keyspace::paged_value::INLINE_VALUE_BYTES_MAX;
+use crate::keyspace::page_sizes::INLINE_VALUE_BYTES_MAX;
 use crate::keyspace::{Failure, Kind, RecordMeta};
 use crate::storage::{Flow, continue_if};
 

@@ -2,7 +2,8 @@
 //!
 //! Apply is serial, so each of its misses holds up all writes. As in Calvin (Thomson et al., 2012), the
 //! leader fetches for a batch before it queues it. A follower and a replay fetch for the next entries.
-//! The records of the named keys come first. A trial then finds the pages of collections and indexes.
+//! The records of the named keys come first, and then the pages of their short values. A trial then
+//! finds the pages of collections and indexes.
 //!
 //! It only fills the table, so it changes no result. Errors are ignored, since they recur.
 
@@ -175,7 +176,14 @@ impl Fetcher {
         if paged.is_empty() || !self.is_needed() {
             return fetched;
         }
-        let trials = on_worker_if_large(workers, bytes, move || trials_of(&groups, &paged)).await;
+        let plan = move || (values_of(&groups, &paged), trials_of(&groups, &paged));
+        let (values, trials) = on_worker_if_large(workers, bytes, plan).await;
+        let value = |basis: &Basis<'_>, (db, key): Key| {
+            let view = View::of_database(&basis.read, &basis.databases, db, 0, 0);
+            drop(trial::fetch_value(&view, &key));
+            None
+        };
+        self.in_parallel(workers, values, value, &mut fetched).await;
         let run = |basis: &Basis<'_>, (db, spec, args): Trial| {
             let args: Vec<_> = args.iter().map(Vec::as_slice).collect();
             let position = (basis.mark.index, Position::time_of(basis.mark));
@@ -289,6 +297,19 @@ fn keys_of(groups: &[Group]) -> Vec<Key> {
     keys.sort_by_cached_key(|(db, key)| (*db, encoding::slot(key), encoding::hash48(key)));
     keys.dedup();
     keys
+}
+
+/// The `paged` keys whose values a command would read one after the other.
+fn values_of(groups: &[Group], paged: &BTreeSet<Key>) -> Vec<Key> {
+    let mut keys = BTreeSet::new();
+    for_each_command(groups, |db, spec, args| {
+        let read = trial::values_to_fetch(spec, args).into_iter();
+        keys.extend(
+            read.map(|key| (db, key.to_vec()))
+                .filter(|key| paged.contains(key)),
+        );
+    });
+    keys.into_iter().collect()
 }
 
 /// The commands that may need the pages of one of the `paged` keys.
@@ -405,6 +426,30 @@ mod tests {
                 assert_eq!(store.cache_counts().bytes, 0, "{change}");
             }
             assert!(10 * misses[1] < misses[0], "{change}: {misses:?}");
+        }
+    }
+
+    #[tokio::test]
+    async fn the_short_values_of_a_script_are_fetched_and_those_of_a_removal_are_not() {
+        let mut executor = executor();
+        let store = executor.store().clone();
+        let lines = [("a", 2000), ("b", 25_000), ("long", 100_000)]
+            .map(|(key, len)| format!("SET {key} {}", "x".repeat(len)));
+        executor.apply([entry_of(1, lines)].iter()).unwrap();
+        store.sync().unwrap();
+        for (line, expected) in [
+            ("EVAL return 3 a b long", [true, true, false]),
+            ("DEL a b long", [false; 3]),
+        ] {
+            let fetched = fetch(&store, &entry_of(2, [line])).await;
+            store.tend().unwrap();
+            let read = store.read().unwrap();
+            let view = View::new(&read, 0, 0).unwrap();
+            let is_in_table =
+                |key: &str| allowance::from_table(|| view.get_string(key.as_bytes())).is_ok();
+            assert_eq!(["a", "b", "long"].map(is_in_table), expected, "{line}");
+            drop((read, fetched));
+            store.sync().unwrap();
         }
     }
 
