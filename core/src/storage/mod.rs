@@ -15,6 +15,7 @@ mod memory;
 mod memtable;
 mod memtable_points;
 mod overlap;
+mod paced_reads;
 mod plugin;
 mod read_waits;
 mod running_calls;

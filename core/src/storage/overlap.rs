@@ -269,6 +269,7 @@ mod tests {
         },
         beside: |_, own| own(),
         sleep: drop,
+        read_pacer: || None,
     };
 
     #[test]

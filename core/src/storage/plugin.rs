@@ -4,8 +4,9 @@ use std::path::Path;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use kvd_plugin_api::host;
-use kvd_plugin_api::tuning::READ_AHEAD;
+use kvd_plugin_api::tuning::{CONCURRENT_READS, READ_AHEAD};
 
+use super::paced_reads::ReadPacer;
 use super::warm::Warmer;
 use super::{
     Call, Caps, Costs, Engine, EngineView, Feed, Flow, Limits, Mark, Op, Range, Read, Result,
@@ -19,6 +20,7 @@ pub struct PluginEngine {
     costs: Arc<Costs>,
     calls: Arc<Calls>,
     wants_read_ahead: bool,
+    concurrent_reads: bool,
     /// The explicitly set options, with their current values.
     options: Mutex<Vec<(String, String)>>,
 }
@@ -53,8 +55,12 @@ impl PluginEngine {
         calls: Arc<Calls>,
     ) -> Result<Self> {
         let engine = calls.during("open", || plugin.open(dir, options))?;
+        let properties = engine.properties();
+        let is_listed = |name: &str| properties.iter().any(|listed| listed == name);
         Ok(PluginEngine {
-            wants_read_ahead: engine.properties().iter().any(|name| name == READ_AHEAD),
+            wants_read_ahead: is_listed(READ_AHEAD),
+            concurrent_reads: is_listed(CONCURRENT_READS)
+                && engine.property(CONCURRENT_READS).as_deref() == Some("yes"),
             engine,
             plugin: plugin.clone(),
             costs: Arc::new(Costs::new(stopwatch)),
@@ -72,7 +78,10 @@ impl PluginEngine {
             threads,
             get: &|key| {
                 let mut bytes = 0;
-                drop(self.engine.get(key, &mut |value| bytes = value.len()));
+                let pacer = ReadPacer::current(self.concurrent_reads);
+                drop(pacer.get(&mut |value| bytes = value.len(), |out| {
+                    self.engine.get(key, out)
+                }));
                 bytes
             },
             wanted: &|| self.engine.property(READ_AHEAD),
@@ -121,11 +130,17 @@ impl Calls {
 
 impl Read for PluginEngine {
     fn get(&self, key: &[u8], out: &mut dyn FnMut(&[u8])) -> Result<bool> {
-        self.costs.get(out, |out| self.engine.get(key, out))
+        let pacer = ReadPacer::current(self.concurrent_reads);
+        pacer.get(out, |out| {
+            self.costs.get(out, |out| self.engine.get(key, out))
+        })
     }
 
     fn scan(&self, range: Range<'_>, out: &mut dyn FnMut(&[u8], &[u8]) -> Flow) -> Result<()> {
-        self.costs.scan(out, |out| self.engine.scan(range, out))
+        let pacer = ReadPacer::current(self.concurrent_reads);
+        pacer.scan(out, |out| {
+            self.costs.scan(out, |out| self.engine.scan(range, out))
+        })
     }
 }
 
@@ -168,6 +183,7 @@ impl Engine for PluginEngine {
         Ok(Box::new(PluginView {
             view,
             costs: self.costs.clone(),
+            concurrent_reads: self.concurrent_reads,
         }))
     }
 
@@ -254,15 +270,22 @@ impl Engine for PluginEngine {
 struct PluginView {
     view: host::EngineView,
     costs: Arc<Costs>,
+    concurrent_reads: bool,
 }
 
 impl Read for PluginView {
     fn get(&self, key: &[u8], out: &mut dyn FnMut(&[u8])) -> Result<bool> {
-        self.costs.get(out, |out| self.view.get(key, out))
+        let pacer = ReadPacer::current(self.concurrent_reads);
+        pacer.get(out, |out| {
+            self.costs.get(out, |out| self.view.get(key, out))
+        })
     }
 
     fn scan(&self, range: Range<'_>, out: &mut dyn FnMut(&[u8], &[u8]) -> Flow) -> Result<()> {
-        self.costs.scan(out, |out| self.view.scan(range, out))
+        let pacer = ReadPacer::current(self.concurrent_reads);
+        pacer.scan(out, |out| {
+            self.costs.scan(out, |out| self.view.scan(range, out))
+        })
     }
 }
 

@@ -21,6 +21,9 @@ pub struct ReadThreads {
     /// Runs the first function on another thread, if it gets one, and the second on this thread.
     pub beside: fn(&mut (dyn FnMut() + Send), &mut dyn FnMut()),
     pub sleep: fn(Duration),
+    /// If this thread does background work: what it must call after a read that has waited so long.
+    /// The threads of `each` and `beside` inherit it.
+    pub read_pacer: fn() -> Option<fn(Duration)>,
 }
 
 impl ReadThreads {

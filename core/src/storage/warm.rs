@@ -102,6 +102,7 @@ mod tests {
             other();
         },
         sleep: drop,
+        read_pacer: || None,
     };
 
     /// How many of 200 keys are read before the write, and in all.

@@ -1,12 +1,13 @@
 //! Shares the disk between the log and background work, by one rule.
 //!
 //! Background work reaches the disk in pieces of a few milliseconds, so a sync of the log waits for one
-//! piece at most. After each piece, the worker pauses in proportion to how much the log's syncs are
-//! slowed. It keeps a minimum share of the time, which grows with its backlog. Without a slowed log
-//! there is no pause.
+//! piece of each worker at most. A read that has waited for the disk is a piece too. After each piece,
+//! the worker pauses in proportion to how much the log's syncs are slowed. It keeps a minimum share of
+//! the time, which grows with its backlog. Without a slowed log there is no pause.
 //!
 //! The state belongs to the process, because a plugin's threads know no node.
 
+use std::cell::Cell;
 use std::sync::Mutex;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
@@ -45,13 +46,88 @@ const BACKLOG_MEMORY: Duration = Duration::from_secs(10);
 /// The backlog grows to its full size if writes wait for the engine for more than this part of the time.
 const STALL_DIVISOR: u32 = 20;
 
+/// The backlog of a [`BackgroundWork::Job`] grows with its age, since it holds a view or the log
+/// meanwhile. After this time it no longer pauses.
+const JOB_URGENT_AFTER: Duration = Duration::from_secs(300);
+
 static LOG_SYNCS: Mutex<LogSyncs> = Mutex::new(LogSyncs::NONE);
 static ENGINE_BACKLOG: Mutex<FadingBacklog> = Mutex::new(FadingBacklog::NONE);
 static ENGINE_PIECES: AtomicU64 = AtomicU64::new(0);
 
-/// Records a sync of the log that a write has waited for.
-pub(crate) fn note_log_sync(took: Duration) {
-    LOG_SYNCS.locked().add(took, stopwatch());
+thread_local! {
+    static THREAD_WORK: Cell<Option<BackgroundWork>> = const { Cell::new(None) };
+}
+
+/// Work that no write waits for. Its kind determines its backlog.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum BackgroundWork {
+    /// A checkpoint, a merge or a sweep.
+    Engine,
+    /// A large file or a long read, which was begun at this time of the stopwatch.
+    Job { began: Duration },
+    /// Work that must not pause.
+    Urgent,
+}
+
+impl BackgroundWork {
+    pub(crate) fn new_job() -> Self {
+        BackgroundWork::Job { began: stopwatch() }
+    }
+
+    /// Runs `job`, whose reads of the engine yield to the log.
+    pub(crate) fn run<T>(self, job: impl FnOnce() -> T) -> T {
+        Self::inherit(Some(self), job)
+    }
+
+    /// The work that this thread does.
+    pub(super) fn current() -> Option<Self> {
+        THREAD_WORK.get()
+    }
+
+    /// Runs `job` as a part of another thread's work.
+    pub(super) fn inherit<T>(work: Option<Self>, job: impl FnOnce() -> T) -> T {
+        /// A pool's thread may outlive a panic.
+        struct Restore(Option<BackgroundWork>);
+        impl Drop for Restore {
+            fn drop(&mut self) {
+                THREAD_WORK.set(self.0);
+            }
+        }
+        let _restore = Restore(THREAD_WORK.replace(work));
+        job()
+    }
+
+    /// Pauses after a piece, which `took` so long.
+    pub(crate) fn yield_after(self, took: Duration) {
+        yield_to_log(took, self.backlog_at(stopwatch()));
+    }
+
+    fn backlog_at(self, now: Duration) -> f64 {
+        match self {
+            BackgroundWork::Engine => ENGINE_BACKLOG.locked().at(now),
+            BackgroundWork::Job { began } => {
+                now.saturating_sub(began).div_duration_f64(JOB_URGENT_AFTER)
+            }
+            BackgroundWork::Urgent => 1.0,
+        }
+    }
+}
+
+/// What this thread must call after a read that has waited, if it does background work.
+pub(super) fn read_pacer() -> Option<fn(Duration)> {
+    fn after_read(took: Duration) {
+        if let Some(work) = BackgroundWork::current() {
+            work.yield_after(took);
+        }
+    }
+    BackgroundWork::current().map(|_| after_read as fn(Duration))
+}
+
+/// Records a sync of the log that a write has waited for. Returns the time of a sync on a quiet disk.
+pub(crate) fn note_log_sync(took: Duration) -> Duration {
+    let mut syncs = LOG_SYNCS.locked();
+    syncs.add(took, stopwatch());
+    syncs.quiet
 }
 
 /// Pauses after a piece of background work, which `took` so long. `backlog` is from 0 to 1, at which
@@ -116,12 +192,11 @@ pub(crate) fn had_bulk_piece_within(time: Duration) -> bool {
 /// What a plugin calls after each piece of its writeback.
 pub(crate) fn after_engine_piece(took: Duration) {
     ENGINE_PIECES.fetch_add(1, Relaxed);
-    let backlog = ENGINE_BACKLOG.locked().at(stopwatch());
-    yield_to_log(took, backlog);
+    BackgroundWork::Engine.yield_after(took);
 }
 
 /// The number of pieces that the engine has written back.
-pub(crate) fn engine_pieces() -> u64 {
+pub fn engine_pieces() -> u64 {
     ENGINE_PIECES.load(Relaxed)
 }
 
@@ -252,6 +327,28 @@ mod tests {
             syncs.add(10 * MS, Duration::ZERO);
         }
         assert_eq!(share_beside(&syncs, 0.0), 1.0);
+    }
+
+    #[test]
+    fn the_backlog_of_a_job_grows_with_its_age() {
+        let job = BackgroundWork::Job { began: MS };
+        assert_eq!(job.backlog_at(MS), 0.0);
+        assert_eq!(job.backlog_at(MS + JOB_URGENT_AFTER / 2), 0.5);
+        assert_eq!(BackgroundWork::Urgent.backlog_at(MS), 1.0);
+    }
+
+    #[test]
+    fn only_background_work_and_its_threads_pace_their_reads() {
+        let threads = &crate::env::READ_THREADS;
+        let paced_threads = || {
+            let paced = AtomicU64::new(0);
+            let count = || _ = paced.fetch_add((threads.read_pacer)().is_some().into(), Relaxed);
+            (threads.each)(2, &|_| count());
+            (threads.beside)(&mut || count(), &mut || count());
+            paced.into_inner()
+        };
+        assert_eq!(BackgroundWork::Engine.run(paced_threads), 4);
+        assert_eq!(paced_threads(), 0);
     }
 
     #[test]

@@ -34,6 +34,8 @@ pub use self::descriptors::raise_descriptor_limit;
 #[doc(hidden)]
 pub use self::disk_probe::probe_disk;
 pub(crate) use self::disk_probe::uncached_read_time;
+#[doc(hidden)]
+pub use self::disk_share::engine_pieces;
 pub(crate) use self::lane::{Lane, NotingProgress, note_progress};
 pub(crate) use self::memory::{MemoryLimits, available_memory};
 pub use self::net::Tcp;

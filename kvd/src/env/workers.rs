@@ -7,6 +7,7 @@ use kvd_core::lock::Locked as _;
 use kvd_core::storage::ReadThreads;
 use tokio::sync::oneshot;
 
+use super::disk_share::{self, BackgroundWork};
 use super::{Wake, Workers};
 
 /// Jobs for one worker, in the order they were submitted.
@@ -183,21 +184,24 @@ impl Workers for Threads {
 pub const READ_THREADS: ReadThreads = ReadThreads {
     stopwatch: super::stopwatch,
     each: |count, read| {
+        let work = BackgroundWork::current();
         std::thread::scope(|scope| {
             for n in 0..count {
                 let thread = std::thread::Builder::new().name("kvd-ahead".to_owned());
-                drop(thread.spawn_scoped(scope, move || read(n)));
+                drop(thread.spawn_scoped(scope, move || BackgroundWork::inherit(work, || read(n))));
             }
         });
     },
     beside: |other, own| {
+        let work = BackgroundWork::current();
         std::thread::scope(|scope| {
             let thread = std::thread::Builder::new().name("kvd-probe".to_owned());
-            drop(thread.spawn_scoped(scope, other));
+            drop(thread.spawn_scoped(scope, move || BackgroundWork::inherit(work, other)));
             own();
         });
     },
     sleep: std::thread::sleep,
+    read_pacer: disk_share::read_pacer,
 };
 
 #[cfg(test)]

@@ -11,6 +11,7 @@
 use std::fs::File;
 use std::io::{self, BufWriter, Seek as _, SeekFrom, Write};
 use std::os::unix::fs::FileExt as _;
+use std::time::Duration;
 
 use super::files::CHUNK_BYTES;
 
@@ -21,6 +22,10 @@ pub(super) const UNMARKED_BYTES_MAX: usize = 16 << 10;
 /// Zeros double the bytes that the log writes. For larger flushes, that takes a cloud volume longer
 /// than the journal does.
 const MEAN_BYTES_MAX: u64 = 320 << 10;
+
+/// On a disk whose syncs take less than this time, the journal is cheaper from this size on.
+const QUICK_SYNC: Duration = Duration::from_micros(700);
+const QUICK_MEAN_BYTES_MAX: u64 = 96 << 10;
 
 /// One flush counts at most this much towards the mean, so that a large value is soon forgotten.
 const SAMPLE_BYTES_MAX: u64 = 4 * MEAN_BYTES_MAX;
@@ -47,6 +52,8 @@ pub(super) struct Preallocation {
     has_marks: bool,
     /// The moving average of a flush's length.
     mean_bytes: u64,
+    /// The mean up to which zeros pay on this disk.
+    mean_bytes_max: u64,
     /// The flushes that are left of a pause.
     paused_flushes: u32,
 }
@@ -58,6 +65,7 @@ impl Preallocation {
             len,
             has_marks,
             mean_bytes: 0,
+            mean_bytes_max: MEAN_BYTES_MAX,
             paused_flushes: 0,
         }
     }
@@ -66,6 +74,15 @@ impl Preallocation {
     pub(super) fn restart(&mut self, has_marks: bool) {
         self.len = 0;
         self.has_marks = has_marks;
+    }
+
+    /// Sets the time of a sync while nothing else uses the disk.
+    pub(super) fn set_sync_time(&mut self, time: Duration) {
+        self.mean_bytes_max = if time < QUICK_SYNC {
+            QUICK_MEAN_BYTES_MAX
+        } else {
+            MEAN_BYTES_MAX
+        };
     }
 
     /// Writes `bytes` at `at`, the end of the existing records.
@@ -129,7 +146,10 @@ impl Preallocation {
             return Ok(());
         }
         self.len = at + bytes;
-        if self.paused_flushes > 0 || self.mean_bytes > MEAN_BYTES_MAX || self.len >= CHUNK_BYTES {
+        if self.paused_flushes > 0
+            || self.mean_bytes > self.mean_bytes_max
+            || self.len >= CHUNK_BYTES
+        {
             return Ok(());
         }
         let step = if self.has_marks {

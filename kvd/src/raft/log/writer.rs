@@ -94,7 +94,8 @@ impl Writer {
             self.write(&mut tail, &records)?;
             let began = env::stopwatch();
             tail.file.sync_data()?;
-            disk_share::note_log_sync(env::stopwatch().saturating_sub(began));
+            let quiet_time = disk_share::note_log_sync(env::stopwatch().saturating_sub(began));
+            tail.preallocation.set_sync_time(quiet_time);
         }
         *slot = Some(tail);
         let mut buffer = records.encoded;

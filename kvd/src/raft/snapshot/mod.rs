@@ -113,7 +113,7 @@ impl SnapshotDir {
     ) -> io::Result<(T, Spool)> {
         let mut spool = Spool::temporary(self.temporary("out"), 0);
         let mut file = WritebackFile::of_read(create(&spool.path)?, store.views_block_stores());
-        let result = write(&mut file)?;
+        let result = file.work().run(|| write(&mut file))?;
         spool.bytes = file.len();
         Ok((result, spool))
     }
@@ -196,7 +196,9 @@ fn write(view: ReadView, path: &Path) -> io::Result<(Position, Spool)> {
     let mut spool = Spool::temporary(path.to_owned(), 0);
     crash_point!("spool_created");
     let position = Position::from_mark(view.mark()).map_err(io::Error::other)?;
-    snapshot::write(&view, view.mark(), &mut out).map_err(io::Error::other)?;
+    let work = out.get_ref().work();
+    let written = work.run(|| snapshot::write(&view, view.mark(), &mut out));
+    written.map_err(io::Error::other)?;
     drop(view);
     out.flush()?;
     spool.bytes = out.get_ref().len();
@@ -321,7 +323,7 @@ fn check_file<T>(
 impl SnapshotSink for Arc<SnapshotDir> {
     fn begin(&self, meta: &SnapshotMeta, _: u64) -> io::Result<Box<dyn SpoolWriter>> {
         let path = self.temporary("in");
-        let out = BufWriter::with_capacity(BUFFER, create(&path)?);
+        let out = BufWriter::with_capacity(BUFFER, WritebackFile::new(create(&path)?));
         Ok(Box::new(Receiving {
             dir: self.clone(),
             meta: meta.clone(),
@@ -334,7 +336,7 @@ impl SnapshotSink for Arc<SnapshotDir> {
 struct Receiving {
     dir: Arc<SnapshotDir>,
     meta: SnapshotMeta,
-    out: BufWriter<File>,
+    out: BufWriter<WritebackFile>,
     spool: Spool,
 }
 

@@ -8,17 +8,14 @@ use std::time::Duration;
 
 use kvd_plugin_api::{begin_write_out, write_out_pieces};
 
-use crate::env::{self, disk_share};
+use crate::env;
+use crate::env::disk_share::{self, BackgroundWork};
 
 /// The bytes under writeback at a time. A default cloud volume needs 4 ms for them.
 const PIECE: u64 = 512 << 10;
 
 /// A longer file may slow the log's syncs for a noticeable time.
 const LARGE_FILE_BYTES: u64 = 8 << 20;
-
-/// A file's backlog grows with its age, since it holds a view or the log meanwhile. After this time it
-/// no longer pauses.
-const URGENT_AFTER: Duration = Duration::from_secs(300);
 
 /// A new file that is written sequentially. Nothing is durable before a sync.
 pub(crate) struct WritebackFile {
@@ -41,9 +38,14 @@ impl WritebackFile {
     pub(super) fn of_read(file: File, needs_before_images: bool) -> Self {
         let mut file = Self::new(file);
         if needs_before_images {
-            file.pieces.first_backlog = 1.0;
+            file.pieces.work = BackgroundWork::Urgent;
         }
         file
+    }
+
+    /// The work that the reads for this file belong to.
+    pub(super) fn work(&self) -> BackgroundWork {
+        self.pieces.work
     }
 
     /// This many bytes were written.
@@ -85,28 +87,19 @@ pub(super) fn write_back_all(file: &File) -> io::Result<()> {
     Ok(())
 }
 
-/// The times of the stopwatch by which one file yields to the log.
+/// Writes one file back, and yields to the log.
 struct PieceWriter {
-    began: Duration,
-    /// The end of the last pause.
+    work: BackgroundWork,
+    /// The end of the last pause, by the stopwatch.
     resumed: Duration,
-    /// The backlog before the file has any age.
-    first_backlog: f64,
 }
 
 impl PieceWriter {
     fn new() -> Self {
-        let now = env::stopwatch();
         PieceWriter {
-            began: now,
-            resumed: now,
-            first_backlog: 0.0,
+            work: BackgroundWork::new_job(),
+            resumed: env::stopwatch(),
         }
-    }
-
-    fn backlog_at(&self, now: Duration) -> f64 {
-        let age = now.saturating_sub(self.began);
-        self.first_backlog + age.div_duration_f64(URGENT_AFTER)
     }
 
     fn write_back(&mut self, file: &File, piece: Range<u64>) -> io::Result<()> {
@@ -115,8 +108,8 @@ impl PieceWriter {
         if piece.end > LARGE_FILE_BYTES {
             disk_share::note_bulk_piece();
         }
-        let now = env::stopwatch();
-        disk_share::yield_to_log(now.saturating_sub(self.resumed), self.backlog_at(now));
+        self.work
+            .yield_after(env::stopwatch().saturating_sub(self.resumed));
         self.resumed = env::stopwatch();
         Ok(())
     }
@@ -129,14 +122,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_backlog_grows_with_the_age_unless_before_images_fill_it_at_once() {
-        let backlog = |needs_before_images, age| {
-            let file = WritebackFile::of_read(tempfile::tempfile().unwrap(), needs_before_images);
-            file.pieces.backlog_at(file.pieces.began + age)
+    fn a_read_that_needs_before_images_never_pauses() {
+        let work = |needs_before_images| {
+            WritebackFile::of_read(tempfile::tempfile().unwrap(), needs_before_images).work()
         };
-        assert_eq!(backlog(false, Duration::ZERO), 0.0);
-        assert_eq!(backlog(false, URGENT_AFTER / 2), 0.5);
-        assert_eq!(backlog(true, Duration::ZERO), 1.0);
+        assert!(matches!(work(false), BackgroundWork::Job { .. }));
+        assert_eq!(work(true), BackgroundWork::Urgent);
     }
 
     #[test]

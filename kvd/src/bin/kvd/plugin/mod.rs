@@ -159,17 +159,21 @@ pub(crate) fn opener(
     })
 }
 
-/// Logs slow engine calls, which cannot be cancelled.
+/// Logs slow engine calls, which cannot be cancelled. A call is not slow while its writeback advances.
 pub(crate) async fn watch(engine: String, calls: Arc<Calls>) {
-    let (mut seen, mut since, mut threshold) = (None, Instant::now(), SLOW_CALL);
+    let mut seen = None;
+    let mut since = Instant::now();
+    let mut threshold = SLOW_CALL;
     loop {
         tokio::time::sleep(POLL_INTERVAL).await;
-        let now = calls.now();
+        let now = calls.now().map(|call| (call, kvd::env::engine_pieces()));
         if now != seen || now.is_none() {
-            (seen, since, threshold) = (now, Instant::now(), SLOW_CALL);
+            seen = now;
+            since = Instant::now();
+            threshold = SLOW_CALL;
             continue;
         }
-        if let Some((call, _)) = now
+        if let Some(((call, _), _)) = now
             && since.elapsed() >= threshold
         {
             let seconds = since.elapsed().as_secs();

@@ -21,6 +21,7 @@ use tokio::time::{Instant, sleep};
 use self::policy::Policy;
 use super::turns::Turns;
 use crate::env;
+use crate::env::disk_share::BackgroundWork;
 use crate::node::core::{Core, Leadership};
 use crate::node::disk::{DEAD_BYTES_MIN, space_for_copy};
 use crate::node::messages::Chore;
@@ -286,7 +287,8 @@ impl Compactor {
         method: impl FnOnce(&dyn Read) -> Result<u64, Failure> + Send + 'static,
     ) -> Result<u64, String> {
         let engine = self.core.machine.store().engine().clone();
-        let live = env::blocking(&*self.core.env.workers, move || method(&*engine)).await;
+        let read = move || BackgroundWork::new_job().run(|| method(&*engine));
+        let live = env::blocking(&*self.core.env.workers, read).await;
         let live = live.ok_or(STOPPING)?.map_err(|error| error.to_string())?;
         self.live_bytes.store(live, Ordering::Relaxed);
         Ok(live)

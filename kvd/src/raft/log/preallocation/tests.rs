@@ -1,3 +1,4 @@
+use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 
@@ -106,8 +107,26 @@ fn growths(flushes: u64, len: usize) -> (usize, u64) {
 #[test]
 fn flushes_with_marks_rarely_grow_the_file_unless_they_are_very_large() {
     assert!(growths(100, 20_000).0 <= 3);
-    assert!(growths(40, 250_000).0 <= 7);
+    assert!(growths(40, 90_000).0 <= 7);
     assert_eq!(growths(10, 1 << 20).1, 0, "a bulk load writes no zeros");
+}
+
+#[test]
+fn large_flushes_get_zeros_only_on_a_disk_with_slow_syncs() {
+    let growths = |sync_us| {
+        let file = tempfile::tempfile().unwrap();
+        let mut preallocation = Preallocation::new(0, true);
+        preallocation.set_sync_time(Duration::from_micros(sync_us));
+        let flush = vec![1; 250_000];
+        let mut lengths = BTreeSet::new();
+        for at in (0..).step_by(flush.len()).take(40) {
+            preallocation.write(&file, &flush, at).unwrap();
+            lengths.insert(file.metadata().unwrap().len());
+        }
+        lengths.len()
+    };
+    assert!(growths(900) <= 7);
+    assert!(growths(200) >= 35);
 }
 
 #[test]
