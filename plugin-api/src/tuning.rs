@@ -17,3 +17,14 @@ pub const CONCURRENT_READS: &str = "kvd.reads.concurrent";
 /// small cache can answer with a number instead: kvd then reads only that many changes, counted from
 /// the start of the batch. It asks again during the `write`, so the number can grow with the progress.
 pub const READ_AHEAD: &str = "kvd.write.read_ahead";
+
+/// Property: the debt of an engine that merges in the background, and makes `write` or `sync` wait when
+/// it falls too far behind. kvd then slows its clients down evenly instead, and leaves more of the disk
+/// to the merges.
+///
+/// While a merge is due, the value is two numbers with a space between them. The first is the number
+/// of checkpoints that the engine can take before it makes one wait. The second is the number of bytes
+/// that it must rewrite to catch up. Otherwise the value is `none`.
+///
+/// kvd reads it several times a second while there are writes, and only with [`CONCURRENT_READS`].
+pub const MERGE_DEBT: &str = "kvd.merge.debt";

@@ -1,12 +1,14 @@
 //! A memory engine with hooks for tests.
 
+use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, Mutex, OnceLock};
 
 use super::{
     Caps, Engine, EngineView, Error, Feed, Flow, Limits, Mark, MemoryEngine, Op, Range, Read,
     Result,
 };
+use crate::lock::Locked as _;
 
 /// A hook that writes a batch to the memory engine.
 type Write = dyn Fn(&MemoryEngine, &[Op<'_>], &Mark) -> Result<()> + Send + Sync;
@@ -18,6 +20,8 @@ pub struct TestEngine {
     write: Box<Write>,
     /// Takes the place of the memory engine's `replace`.
     pub replace: fn(&MemoryEngine, &mut dyn Feed, &Mark) -> Result<()>,
+    /// Properties beside those of the memory engine.
+    pub properties: Mutex<BTreeMap<&'static str, &'static str>>,
     /// Called after the contents are replaced, before `replace` returns.
     pub(crate) replaced: OnceLock<Box<dyn Fn() + Send + Sync>>,
     /// Called before a view is made.
@@ -38,6 +42,7 @@ impl TestEngine {
             caps,
             write: Box::new(write),
             replace: MemoryEngine::replace,
+            properties: Mutex::default(),
             replaced: OnceLock::new(),
             viewed: OnceLock::new(),
             longest_scan: Arc::default(),
@@ -111,11 +116,14 @@ impl Engine for TestEngine {
     }
 
     fn property(&self, name: &str) -> Option<String> {
-        self.memory.property(name)
+        let own = self.properties.locked().get(name).map(ToString::to_string);
+        own.or_else(|| self.memory.property(name))
     }
 
     fn properties(&self) -> Vec<String> {
-        self.memory.properties()
+        let mut names = self.memory.properties();
+        names.extend(self.properties.locked().keys().map(ToString::to_string));
+        names
     }
 
     fn compact(&self) -> Result<()> {

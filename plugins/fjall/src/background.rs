@@ -15,7 +15,7 @@ use lsm_tree::{AbstractTree, AnyTree};
 
 use crate::error::from_lsm;
 use crate::read_points::ReadPoints;
-use crate::write_behind::{Following, WriteBehind};
+use crate::writeback::Writeback;
 
 /// L0 is merged at this many runs, unless it is much smaller than its target level. A busy node's
 /// runs are about 17 MB: merging fewer would rewrite the target level for little gain.
@@ -43,6 +43,15 @@ pub(crate) fn merge_bytes_max(tree: &AnyTree) -> u64 {
         .min(tree.current_version().l0().size() + LEVEL_MERGE_BYTES_MAX)
 }
 
+/// How far the merges are behind.
+#[derive(Clone, Copy)]
+pub(crate) struct MergeDebt {
+    /// The runs that L0 can take before writes stall. A checkpoint usually adds one.
+    pub(crate) runs_left: usize,
+    /// The size of the next merge.
+    pub(crate) bytes: u64,
+}
+
 /// A tree and its threads.
 pub(crate) struct Background {
     shared: Arc<Shared>,
@@ -52,7 +61,7 @@ pub(crate) struct Background {
 struct Shared {
     dir: PathBuf,
     tree: AnyTree,
-    written: WriteBehind,
+    writeback: Writeback,
     read_points: Arc<ReadPoints>,
     strategy: Arc<Leveled>,
     work: Mutex<Work>,
@@ -73,11 +82,16 @@ struct Work {
 
 impl Background {
     /// Starts the threads of `tree`, which is in `dir`.
-    pub(crate) fn start(dir: &Path, tree: AnyTree, read_points: Arc<ReadPoints>) -> Result<Self> {
+    pub(crate) fn start(
+        dir: &Path,
+        tree: AnyTree,
+        writeback: Writeback,
+        read_points: Arc<ReadPoints>,
+    ) -> Result<Self> {
         let shared = Arc::new(Shared {
             dir: dir.to_owned(),
             tree,
-            written: WriteBehind::start(dir)?,
+            writeback,
             read_points,
             strategy: Arc::new(
                 Leveled::default()
@@ -117,9 +131,14 @@ impl Background {
         &self.shared.tree
     }
 
-    /// Enables background writeback while the guard lives.
-    pub(crate) fn makes_tables(&self) -> Following<'_> {
-        self.shared.written.follow()
+    /// `None` while no merge is due, or while it is deferred and so stalls no write.
+    pub(crate) fn debt(&self) -> Option<MergeDebt> {
+        let tree = self.tree();
+        let is_deferred = lock(&self.shared.work).deferred;
+        (!is_deferred && self.shared.is_merge_due()).then(|| MergeDebt {
+            runs_left: RUNS_TOO_MANY.saturating_sub(tree.l0_run_count()),
+            bytes: merge_bytes_max(tree),
+        })
     }
 
     /// Returns the error of a failed background thread, if any.
@@ -228,9 +247,9 @@ impl Shared {
     fn flush(&self) -> Result<()> {
         let lock = self.tree.get_flush_lock();
         if self.tree.sealed_memtable_count() > 0 {
-            let _following = self.written.follow();
             let oldest = self.read_points.oldest();
-            self.tree.flush(&lock, oldest).map_err(from_lsm)?;
+            let flush = || self.tree.flush(&lock, oldest);
+            self.writeback.beside_flush(flush).map_err(from_lsm)?;
         }
         drop(lock);
         self.ask(|work| work.merge = true);
@@ -260,7 +279,6 @@ impl Shared {
     fn merge_once(&self) -> Result<()> {
         let strategy = Arc::clone(&self.strategy);
         let oldest = self.read_points.oldest();
-        let _following = self.written.follow();
         self.tree.compact(strategy, oldest).map_err(from_lsm)
     }
 

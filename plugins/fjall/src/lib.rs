@@ -12,7 +12,7 @@ mod pinned;
 mod read_points;
 mod sizes;
 mod store;
-mod write_behind;
+mod writeback;
 
 #[cfg(test)]
 mod tests;
@@ -297,6 +297,10 @@ impl Backend for FjallBackend {
             "kvd.disk.bytes" => Some(store.disk_bytes().to_string()),
             space::RESERVE_BYTES => Some(state.reserve_bytes().to_string()),
             tuning::CONCURRENT_READS => Some("yes".to_owned()),
+            tuning::MERGE_DEBT => Some(match state.merge_debt() {
+                Some(debt) => format!("{} {}", debt.runs_left, debt.bytes),
+                None => "none".to_owned(),
+            }),
             "fjall.tables" => {
                 let levels = &state.sizes().tables;
                 let levels: Vec<String> = levels.iter().map(usize::to_string).collect();
@@ -313,6 +317,7 @@ impl Backend for FjallBackend {
             "kvd.disk.bytes",
             space::RESERVE_BYTES,
             tuning::CONCURRENT_READS,
+            tuning::MERGE_DEBT,
             "fjall.tables",
             "fjall.memory.used_bytes",
             "fjall.cache.used_bytes",

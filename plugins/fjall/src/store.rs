@@ -20,11 +20,12 @@ use lsm_tree::{
 };
 use xxhash_rust::xxh3::Xxh3;
 
-use crate::background::{Background, TABLE_BYTES};
+use crate::background::{Background, MergeDebt, TABLE_BYTES};
 use crate::error::from_lsm;
 use crate::pinned::{PinnedTree, SealedMemtables};
 use crate::read_points::{ReadPoint, ReadPoints};
 use crate::sizes::TreeSizes;
+use crate::writeback::Writeback;
 
 /// The mark's key. It sorts before the host's keys, which begin with 1 or 2.
 const MARK: &[u8] = &[0];
@@ -42,7 +43,7 @@ pub(crate) const LIMITS: Limits = Limits {
 /// With more sealed memtables than this, a write flushes them itself.
 const SEALED_MAX: usize = 3;
 
-/// A batch that exceeds both this and the memtable's size is ingested as tables.
+/// A larger batch is ingested as tables. The flush of a memtable can outrun its writeback.
 const TABLE_FROM_BYTES: u64 = 4 << 20;
 
 /// A batch of this many changes is ingested as tables, bypassing the memtable.
@@ -68,6 +69,7 @@ pub(crate) struct Settings {
 /// An open tree.
 pub(crate) struct Store {
     background: Background,
+    writeback: Writeback,
     read_points: Arc<ReadPoints>,
     sealed: Mutex<SealedMemtables>,
     seqno: SequenceNumberCounter,
@@ -95,11 +97,13 @@ impl Store {
             CompressionPolicy::disabled()
         };
         let bloom = FilterPolicyEntry::Bloom;
+        let writeback = Writeback::default();
         // The tree's own visibility tracking is not used: it exposes incomplete batches if a table
         // is installed concurrently.
         let tree = Config::new(dir, seqno.clone(), SequenceNumberCounter::default())
             .use_cache(Arc::clone(&cache))
             .use_descriptor_table(Some(Arc::new(DescriptorTable::new(open_files()))))
+            .with_compaction_filter_factory(Some(Arc::new(writeback.clone())))
             .data_block_compression_policy(compression)
             .filter_policy(FilterPolicy::new([
                 bloom(BloomConstructionPolicy::FalsePositiveRate(0.0001)),
@@ -115,9 +119,11 @@ impl Store {
         File::open(dir)?.sync_all()?;
         // Nothing is readable at 0.
         seqno.set(tree.get_highest_persisted_seqno().unwrap_or(0) + 1);
+        writeback.follow(dir, &tree);
         let read_points = Arc::new(ReadPoints::default());
         Ok(Store {
-            background: Background::start(dir, tree, Arc::clone(&read_points))?,
+            background: Background::start(dir, tree, writeback.clone(), Arc::clone(&read_points))?,
+            writeback,
             read_points,
             sealed: Mutex::default(),
             seqno,
@@ -165,6 +171,7 @@ impl Store {
             _read_point: read_point,
             mark,
             sizes: TreeSizes::measure(self.tree()),
+            merge_debt: self.background.debt(),
             store: Arc::clone(self),
         }
     }
@@ -174,12 +181,8 @@ impl Store {
     /// applied.
     pub(crate) fn write(&self, batch: &[Op<'_>], mark: Option<&Mark>) -> Result<()> {
         self.background.check()?;
-        let bytes = |op: &Op<'_>| match *op {
-            Op::Put(key, value) => key.len() + value.len(),
-            Op::Delete(_) | Op::DeleteRange(..) => 0,
-        };
-        let bytes = batch.iter().map(bytes).sum::<usize>() as u64;
-        let is_large = batch.len() >= TABLE_FROM || bytes > self.memory_bytes.max(TABLE_FROM_BYTES);
+        let bytes = batch.iter().map(entry_bytes).sum::<usize>() as u64;
+        let is_large = batch.len() >= TABLE_FROM || bytes > TABLE_FROM_BYTES;
         if is_large && self.write_tables(batch, mark)? {
             return Ok(());
         }
@@ -214,7 +217,7 @@ impl Store {
             return Ok(false);
         }
         self.background.wait_for_merges()?;
-        let _making = self.background.makes_tables();
+        let mut pacer = self.writeback.pacer();
         let mut ingestion = self.tree().ingestion().map_err(from_lsm)?;
         if let Some(mark) = mark {
             ingestion.write(MARK, mark.to_bytes()).map_err(from_lsm)?;
@@ -231,6 +234,7 @@ impl Store {
                 Op::DeleteRange(..) => None,
             };
             written.unwrap_or(Ok(())).map_err(from_lsm)?;
+            pacer.add(entry_bytes(op));
         }
         ingestion.finish().map_err(from_lsm)?;
         self.background.merge_soon();
@@ -272,7 +276,7 @@ impl Store {
 
     /// Fills a new tree from `feed`; durable on return.
     pub(crate) fn fill(&self, feed: &mut dyn Feed, mark: &Mark) -> Result<()> {
-        let _making = self.background.makes_tables();
+        let mut pacer = self.writeback.pacer();
         let mut ingestion = self.tree().ingestion().map_err(from_lsm)?;
         ingestion.write(MARK, mark.to_bytes()).map_err(from_lsm)?;
         let mut long: Vec<(Vec<u8>, Vec<u8>)> = Vec::new();
@@ -280,7 +284,9 @@ impl Store {
         let mut more = true;
         while more {
             let mut taken = Ok(());
+            let mut bytes = 0;
             more = feed.next(&mut |key, value| {
+                bytes += key.len() + value.len();
                 taken = LIMITS
                     .check(&Op::Put(key, value))
                     .and_then(|()| match KEYS.short(key) {
@@ -293,6 +299,7 @@ impl Store {
                     });
             })?;
             taken?;
+            pacer.add(bytes);
             if long_bytes >= LONG_BYTES || !more {
                 let ops: Vec<Op<'_>> = { long.iter() }
                     .map(|(key, value)| Op::Put(key, value))
@@ -316,7 +323,6 @@ impl Store {
 
     /// Merges all tables into the last level.
     pub(crate) fn major_compact(&self) -> Result<()> {
-        let _making = self.background.makes_tables();
         self.tree()
             .major_compact(TABLE_BYTES, self.read_points.oldest())
             .map_err(from_lsm)
@@ -421,6 +427,7 @@ pub(crate) struct FjallSnapshot {
     _read_point: ReadPoint,
     mark: Mark,
     sizes: TreeSizes,
+    merge_debt: Option<MergeDebt>,
     store: Arc<Store>,
 }
 
@@ -432,6 +439,10 @@ impl FjallSnapshot {
 
     pub(crate) fn sizes(&self) -> &TreeSizes {
         &self.sizes
+    }
+
+    pub(crate) fn merge_debt(&self) -> Option<MergeDebt> {
+        self.merge_debt
     }
 
     /// The free space that the next merge needs, less what a merge occupies already.
@@ -452,6 +463,14 @@ impl View for FjallSnapshot {
 
     fn scan(&self, range: Range<'_>, out: &mut dyn FnMut(&[u8], &[u8]) -> Flow) -> Result<()> {
         KEYS.scan(&self.entries, range, out)
+    }
+}
+
+/// About what a change adds to a table.
+fn entry_bytes(op: &Op<'_>) -> usize {
+    match *op {
+        Op::Put(key, value) => key.len() + value.len(),
+        Op::Delete(key) | Op::DeleteRange(key, _) => key.len(),
     }
 }
 

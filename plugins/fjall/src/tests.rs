@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::mpsc;
+use std::sync::{Arc, mpsc};
 use std::thread;
 use std::time::Duration;
 
@@ -15,7 +15,7 @@ use kvd_plugin_api::{Backend, ErrorKind, Flow, Op, Range, Result, View};
 use lsm_tree::AbstractTree as _;
 
 use crate::FjallBackend;
-use crate::store::{Settings, TABLE_FROM};
+use crate::store::{Settings, Store, TABLE_FROM};
 
 const ALL: Range<'_> = Range {
     from: b"",
@@ -289,9 +289,38 @@ fn large_batches_wait_for_merges_without_any_sync() {
 }
 
 #[test]
+fn the_debt_counts_down_to_the_stall_and_ends_with_the_merge() {
+    let dir = tempfile::tempdir().unwrap();
+    let settings = Settings {
+        cache_bytes: 4 << 20,
+        memory_bytes: 1 << 20,
+        is_compressed: true,
+    };
+    let store = Arc::new(Store::open(dir.path(), settings).unwrap());
+    let runs_left = || {
+        store
+            .read_at(mark(1))
+            .merge_debt()
+            .map(|debt| debt.runs_left)
+    };
+    assert_eq!(runs_left(), None);
+    // Without its threads, the tree merges only on request.
+    store.stop();
+    for _ in 0..20 {
+        store
+            .write(&[Op::Put(b"key", b"value")], Some(&mark(1)))
+            .unwrap();
+        store.sync().unwrap();
+    }
+    assert_eq!(runs_left(), Some(4));
+    store.major_compact().unwrap();
+    assert_eq!(runs_left(), None);
+}
+
+#[test]
 fn a_batch_of_few_large_values_bypasses_the_memtable() {
     let dir = tempfile::tempdir().unwrap();
-    let backend = open(dir.path()).unwrap();
+    let backend = open_with(dir.path(), 32 << 20).unwrap();
     let (keys, value) = ([b"a", b"b", b"c", b"d", b"e"], vec![7; 1 << 20]);
     let batch = keys.map(|key| Op::Put(key, &value));
     backend.write(&batch, &mark(1)).unwrap();

@@ -13,6 +13,7 @@ use kvd_core::storage::{
 use tokio::time::Instant;
 
 use super::gauges::{ByLimit, Gauge, Gauges};
+use super::merge_debt::MergeDebt;
 use crate::config::Values;
 use crate::env;
 use crate::metrics::status::ColdReplay;
@@ -132,7 +133,7 @@ pub(crate) enum BacklogLimit {
     DiskSpace,
     /// The queue of an engine that gets short writes.
     ShortWrites,
-    /// The deltas that wait for their merge.
+    /// The deltas that wait for their merge, or the engine's own merges.
     Merges,
 }
 
@@ -174,6 +175,7 @@ pub(super) struct Backlog {
     store: Arc<Store>,
     /// A volatile engine loses everything, whatever is done.
     is_durable: bool,
+    reports_merge_debt: bool,
     state: Mutex<BacklogState>,
 }
 
@@ -200,6 +202,8 @@ struct BacklogState {
     /// As of the flusher's last job, since reading them may wait for the engine.
     deltas: DeltaCounts,
     engine_keys: usize,
+    /// As of the upkeep's last look, since the engine merges without the flusher.
+    merge_debt: Option<MergeDebt>,
     /// The gauges after the last batch, and how much a recent entry raises them on average.
     levels: ByLimit<f64>,
     entry_growth: ByLimit<f64>,
@@ -253,6 +257,7 @@ impl Backlog {
             inherited_changes: counters.changes - counters.flushed_changes,
             deltas: DeltaCounts::default(),
             engine_keys: 0,
+            merge_debt: None,
             levels: [f64::MAX; _],
             entry_growth: [0.0; _],
             notified: [0; _],
@@ -265,6 +270,7 @@ impl Backlog {
         state.inherited = state.replay_time(&counters, state.cold_key_time);
         let backlog = Backlog {
             is_durable: store.engine().caps().contains(Caps::DURABLE),
+            reports_merge_debt: MergeDebt::is_reported_by(&**store.engine()),
             store,
             state: Mutex::new(state),
         };
@@ -371,6 +377,17 @@ impl Backlog {
         state.engine_keys = engine_keys;
     }
 
+    pub(super) fn update_merge_debt(&self) {
+        if self.reports_merge_debt {
+            let debt = MergeDebt::read(&**self.store.engine());
+            let mut state = self.state.locked();
+            if std::mem::replace(&mut state.merge_debt, debt) != debt {
+                // The gauge jumps, which is no entry's growth.
+                state.levels[BacklogLimit::Merges as usize] = f64::MAX;
+            }
+        }
+    }
+
     /// The estimated time of a replay after a crash now; `None` for a volatile engine.
     pub(super) fn replay_time(&self) -> Option<Duration> {
         let counters = self.store.counters();
@@ -437,14 +454,7 @@ impl Backlog {
                 due: SHORT_WRITES_FREE as f64,
                 max: SHORT_WRITES_MAX as f64,
             },
-            BacklogLimit::Merges if state.deltas.deltas > 0 => {
-                let next = counters.unflushed.changes as f64 / state.deltas.largest_flush as f64;
-                Gauge {
-                    now: state.deltas.deltas as f64 + next.min(2.0),
-                    due: DELTAS_DUE as f64,
-                    max: DELTAS_MAX as f64,
-                }
-            }
+            BacklogLimit::Merges => state.merge_gauge(counters),
             _ => Gauge::UNUSED,
         };
         Gauges {
@@ -452,6 +462,7 @@ impl Backlog {
             entry_growth: state.entry_growth,
             flushing_bytes: counters.flushing_bytes,
             delta_changes: state.deltas.changes,
+            merge_bytes: state.merge_debt.map_or(0, |debt| debt.bytes),
         }
     }
 }
@@ -481,6 +492,25 @@ impl BacklogState {
             now: of_changes(changes).max(log_bytes as f64 / self.disk.log_bytes as f64),
             due: 0.5,
             max: (of_changes(self.inherited_changes) + AFTER_REPLAY_SHARE).max(1.0),
+        }
+    }
+
+    /// It counts checkpoints, including the part of the next one that waits in the table.
+    fn merge_gauge(&self, counters: &Counters) -> Gauge {
+        if let Some(debt) = self.merge_debt {
+            // A quiet node's checkpoints are tiny, so the last one is no measure.
+            let recovery = self.recovery_gauge(counters);
+            let of_memory = counters.unflushed.bytes as f64 / counters.flush_bytes as f64;
+            return debt.gauge(of_memory.max(recovery.now / recovery.due).min(2.0));
+        }
+        if self.deltas.deltas == 0 {
+            return Gauge::UNUSED;
+        }
+        let next = counters.unflushed.changes as f64 / self.deltas.largest_flush as f64;
+        Gauge {
+            now: self.deltas.deltas as f64 + next.min(2.0),
+            due: DELTAS_DUE as f64,
+            max: DELTAS_MAX as f64,
         }
     }
 

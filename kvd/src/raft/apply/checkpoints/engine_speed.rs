@@ -13,6 +13,9 @@ const BYTE_FIRST_S: f64 = 1.0 / (64 << 20) as f64;
 /// One write counts at most this much, so that a hang is soon forgotten.
 const WRITE_TIME_MAX: Duration = Duration::from_secs(1);
 
+/// An engine may report any size.
+const REWRITE_TIME_MAX: Duration = Duration::from_hours(24);
+
 /// Moving averages, and the running job.
 #[derive(Debug, Default, Clone, Copy)]
 pub(super) struct EngineSpeed {
@@ -81,6 +84,12 @@ impl EngineSpeed {
 
     pub(super) fn time_of_writes(&self, writes: f64) -> Duration {
         self.write_time.mul_f64(writes)
+    }
+
+    /// The time of the engine's own merges, which read and write so many bytes.
+    pub(super) fn time_to_rewrite(&self, bytes: u64) -> Duration {
+        let seconds = 2.0 * self.byte_s.unwrap_or(BYTE_FIRST_S) * bytes as f64;
+        Duration::from_secs_f64(seconds.min(REWRITE_TIME_MAX.as_secs_f64()))
     }
 
     pub(super) fn time_to_merge(&self, changes: usize) -> Duration {

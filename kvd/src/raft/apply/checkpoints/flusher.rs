@@ -20,7 +20,7 @@ use super::flush_worker::{FlushJob, FlushWorker, Room};
 use super::gauges::{Gauges, TARGET_PRESSURE};
 use super::properties::LastProperties;
 use super::stalls::{Stall, Stalled, Stalls};
-use crate::env::disk_share::{self, EngineStall};
+use crate::env::disk_share::{self, BackgroundWork, EngineStall};
 use crate::env::{Env, Worker};
 use crate::metrics::status::ColdReplay;
 use crate::raft::apply::position::Position;
@@ -94,7 +94,7 @@ impl Flusher {
                 if matches!(job, FlushJob::MakeRoom) {
                     asked.store(false, Ordering::Release);
                 }
-                if state.run(job).is_err() {
+                if BackgroundWork::Engine.run(|| state.run(job)).is_err() {
                     return false;
                 }
                 changed.notify_one();
@@ -123,7 +123,9 @@ impl Flusher {
         }
     }
 
+    /// Regular calls also keep the engine's own debt up to date.
     pub(crate) fn backlog(&self) -> BacklogStatus {
+        self.backlog.update_merge_debt();
         self.backlog.status()
     }
 

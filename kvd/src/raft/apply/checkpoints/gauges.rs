@@ -54,7 +54,9 @@ pub(super) struct Gauges {
     pub(super) entry_growth: ByLimit<f64>,
     /// The size of the running write to the engine.
     pub(super) flushing_bytes: usize,
+    /// What merges have left to do: the changes of the deltas, and the bytes of the engine's own debt.
     pub(super) delta_changes: usize,
+    pub(super) merge_bytes: u64,
 }
 
 impl Gauges {
@@ -62,7 +64,7 @@ impl Gauges {
         self.gauges[limit as usize]
     }
 
-    /// The limit that stops apply now. A flush enforces that of the deltas by itself.
+    /// The limit that stops apply now. A flush enforces that of the merges by itself.
     pub(super) fn reached_limit(&self) -> Option<BacklogLimit> {
         BacklogLimit::ALL
             .into_iter()
@@ -97,7 +99,8 @@ impl Gauges {
                 (time, EVEN_WRITES)
             }
             BacklogLimit::Merges => {
-                let time = speed.time_to_merge(self.delta_changes);
+                let time = speed.time_to_merge(self.delta_changes)
+                    + speed.time_to_rewrite(self.merge_bytes);
                 (time, (gauge.max - gauge.now).max(1.0))
             }
         };

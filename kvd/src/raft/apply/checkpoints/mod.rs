@@ -10,6 +10,7 @@ mod engine_speed;
 mod flush_worker;
 pub(crate) mod flusher;
 mod gauges;
+mod merge_debt;
 mod properties;
 pub(crate) mod recovery;
 pub mod replay;

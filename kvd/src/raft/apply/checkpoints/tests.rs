@@ -8,11 +8,13 @@ use kvd_core::keyspace::View;
 use kvd_core::resp::Reply;
 use kvd_core::storage::test_engine::TestEngine;
 use kvd_core::storage::{Budget, Caps, Engine, Error, ErrorKind, MemoryEngine, Store};
+use kvd_plugin_api::tuning::{CONCURRENT_READS, MERGE_DEBT};
 use openraft::RaftSnapshotBuilder as _;
 use openraft::storage::{EntryResponder, RaftStateMachine as _};
 use tempfile::TempDir;
 
 use super::backlog::{Backlog, BacklogLimit, ReplayWork};
+use super::engine_speed::EngineSpeed;
 use super::replay::replay;
 use crate::env::{Threads, Watched as _};
 use crate::exit_code;
@@ -338,6 +340,41 @@ fn the_recovery_target_decides_when_a_checkpoint_is_due() {
     backlog.set_synced();
     assert_eq!(backlog.replay_time(), Some(Duration::from_secs(2)));
     assert!(backlog.status().due_share < 1.0);
+}
+
+#[test]
+fn an_engines_merge_debt_delays_writes_in_proportion_and_never_stops_them() {
+    let engine = Arc::new(TestEngine::new(Caps::DURABLE, MemoryEngine::write));
+    let set = |name, value| engine.properties.lock().unwrap().insert(name, value);
+    let delay_at = |debt| {
+        set(MERGE_DEBT, "none");
+        let backlog = Backlog::new(Arc::new(Store::new(engine.clone())), work_of(0));
+        for _ in 0..2 {
+            backlog.add(work_of(5));
+        }
+        set(MERGE_DEBT, debt);
+        backlog.update_merge_debt();
+        for _ in 0..3 {
+            backlog.add(work_of(5));
+        }
+        let gauges = backlog.gauges();
+        assert_eq!(gauges.reached_limit(), None);
+        let debt = gauges.largest_debt(&EngineSpeed::default(), tokio::time::Instant::now());
+        debt.map(|debt| debt.delay())
+    };
+    assert_eq!(delay_at("2 1000000000"), None, "its property might wait");
+    set(CONCURRENT_READS, "yes");
+    assert_eq!(delay_at("none"), None);
+    assert_eq!(delay_at("12 1000000000"), None);
+    let delays = [
+        "6 100000000",
+        "6 1000000000",
+        "2 1000000000",
+        "0 18446744073709551615",
+    ]
+    .map(|debt| delay_at(debt).unwrap());
+    assert!(delays.is_sorted_by(|a, b| a < b), "{delays:?}");
+    assert!(delays[0] < Duration::from_millis(1), "{delays:?}");
 }
 
 #[test]

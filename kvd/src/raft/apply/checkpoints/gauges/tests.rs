@@ -50,6 +50,7 @@ fn only(limit: BacklogLimit, gauge: Gauge, entry_growth: f64) -> Gauges {
         entry_growth: [entry_growth; _],
         flushing_bytes: 0,
         delta_changes: 0,
+        merge_bytes: 0,
     };
     gauges.gauges[limit as usize] = gauge;
     gauges
