@@ -55,6 +55,8 @@ pub(crate) enum Profile {
     SmallCaches,
     /// `--maxmemory`, in MiB.
     Budget(u64),
+    /// `--max-log-bytes`.
+    LogLimit(u64),
     /// A TLS listener beside the plain one; for a single node.
     Tls,
     /// An archive in a directory on the same disk.
@@ -173,6 +175,7 @@ impl Profile {
                 "--archive-max-lag=1s".to_owned(),
             ],
             Profile::Backups => vec![format!("--backup-dir={}/backups", setup.dir.display())],
+            Profile::LogLimit(bytes) => vec![format!("--max-log-bytes={bytes}")],
             Profile::Lease => vec!["--read-level=lease".to_owned()],
             Profile::Tls => {
                 certificates::create(&setup.dir)?;

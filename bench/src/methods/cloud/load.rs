@@ -1,6 +1,6 @@
 //! A cache's load: independent clients that mostly write, at a fixed rate.
 //!
-//! Its shape is that of cluster 12 in Twitter's published cache statistics.
+//! Its shapes are those of clusters 12 and 13 in Twitter's published cache statistics.
 
 use std::thread;
 use std::time::Duration;
@@ -22,11 +22,14 @@ pub(super) const USUAL_RATE: f64 = 4360.0;
 /// The size of a value in the statistics.
 pub(crate) const USUAL_VALUE_BYTES: u32 = 1030;
 
-const WRITE_SHARE: f64 = 0.8;
+/// Requests per second in the load of sessions.
+pub(crate) const SESSIONS_RATE: f64 = 1340.0;
+
+pub(super) const WRITE_SHARE: f64 = 0.8;
 const ZIPF_EXPONENT: f64 = 0.3;
 const CONNECTIONS: f64 = 400.0;
 
-/// The keys have 44 bytes.
+pub(super) const KEY_BYTES: u32 = 44;
 const SET: &str = "SET cache:fragment:0123456789abcdef:__rand_int__ <value> EX 3600";
 const GET: &str = "GET cache:fragment:0123456789abcdef:__rand_int__";
 
@@ -34,6 +37,8 @@ const GET: &str = "GET cache:fragment:0123456789abcdef:__rand_int__";
 pub(super) struct CacheLoad {
     keys: u64,
     value_bytes: u32,
+    write_share: f64,
+    zipf_exponent: f64,
     /// Varied between runs on one server, so that they use different keys.
     seed: u64,
 }
@@ -44,9 +49,30 @@ impl CacheLoad {
         let usual_keys = setup.sizes.keys * 9 / 10;
         let usual_bytes = usual_keys * u64::from(USUAL_VALUE_BYTES);
         CacheLoad {
-            keys: usual_keys.min(usual_bytes / u64::from(value_bytes)),
+            keys: usual_keys.min(usual_bytes.div_ceil(value_bytes.into())),
             value_bytes,
+            write_share: WRITE_SHARE,
+            zipf_exponent: ZIPF_EXPONENT,
             seed: 0,
+        }
+    }
+
+    /// Cluster 13, which has fewer and larger values, and more reads.
+    pub(super) fn sessions(setup: &Setup) -> Self {
+        CacheLoad {
+            keys: setup.sizes.keys * 23 / 100,
+            value_bytes: 4266,
+            write_share: 0.62,
+            zipf_exponent: 0.46,
+            seed: 0,
+        }
+    }
+
+    /// The same load on a part of its keys.
+    pub(super) fn with_keys_divided_by(self, divisor: u64) -> Self {
+        CacheLoad {
+            keys: self.keys.div_ceil(divisor),
+            ..self
         }
     }
 
@@ -61,8 +87,9 @@ impl CacheLoad {
         self.seed += 1;
         let load = *self;
         thread::scope(|scope| {
-            let reads = scope.spawn(move || load.send(GET, 1.0 - WRITE_SHARE, port, rate, time));
-            let writes = load.send(SET, WRITE_SHARE, port, rate, time);
+            let reads =
+                scope.spawn(move || load.send(GET, 1.0 - load.write_share, port, rate, time));
+            let writes = load.send(SET, load.write_share, port, rate, time);
             let reads = reads.join().map_err(|_| anyhow!("the load panicked"))??;
             let writes = writes?;
             Ok(Load {
@@ -75,7 +102,7 @@ impl CacheLoad {
     fn send(self, command: &str, share: f64, port: u16, rate: f64, time: Duration) -> Result<Load> {
         let work = Work::SET.clients((CONNECTIONS * share).round() as u32);
         let template = Template::new(command, self.value_bytes);
-        let zipf = Zipf::with_exponent(self.keys, ZIPF_EXPONENT);
+        let zipf = Zipf::with_exponent(self.keys, self.zipf_exponent);
         let seed = (2 * self.seed + u64::from(command == GET)) << 40;
         let schedule = Schedule::random(rate * share, time);
         pipeline::run(port, &work, schedule, move |out, index| {

@@ -2,6 +2,7 @@
 
 pub(crate) mod load;
 mod page_cache;
+mod sizes;
 
 use std::process::{Command, Stdio};
 use std::thread;
@@ -34,7 +35,11 @@ pub(crate) enum CloudFigure {
     Median(u32),
     /// The p99 of SET at three times the rate, in ms.
     Peak,
-    /// The time from a reboot until that rate is served, over the time to read the files.
+    /// The p99 of SET in the load of sessions, at this many requests a second, in ms.
+    Sessions(f64),
+    /// The largest ratio between the p99 of SET at two neighbouring sizes of values.
+    Sizes,
+    /// The time from a reboot until the peak rate is served, over the time to read the files.
     Reboot,
     /// The reports of a hung disk during the bulk loads.
     BulkLoad,
@@ -65,25 +70,19 @@ pub(crate) fn measure(
     let figure = match figure {
         CloudFigure::Median(value_bytes) => {
             let time = long * 5 / 2;
-            let ours = steady(kvd, value_bytes, USUAL_RATE, time, &mut outcome, setup)?;
-            let theirs = steady(baseline, value_bytes, USUAL_RATE, time, &mut outcome, setup)?;
+            let load = CacheLoad::new(value_bytes, setup);
+            let ours = steady(kvd, load, USUAL_RATE, time, &mut outcome, setup)?;
+            let theirs = steady(baseline, load, USUAL_RATE, time, &mut outcome, setup)?;
             ours.p50_ms / theirs.p50_ms
         }
         CloudFigure::Peak => {
-            let time = long * 10 / 3;
-            let [ours, theirs] = both.map(|spec| {
-                steady(
-                    spec,
-                    USUAL_VALUE_BYTES,
-                    PEAK_RATE,
-                    time,
-                    &mut outcome,
-                    setup,
-                )
-            });
-            theirs?;
-            ours?.p99_ms
+            let load = CacheLoad::new(USUAL_VALUE_BYTES, setup);
+            p99_beside(both, load, PEAK_RATE, &mut outcome, setup)?
         }
+        CloudFigure::Sessions(rate) => {
+            p99_beside(both, CacheLoad::sessions(setup), rate, &mut outcome, setup)?
+        }
+        CloudFigure::Sizes => sizes::sweep(nodes, &mut outcome, setup)?,
         CloudFigure::Reboot => {
             let [ours, theirs] = both.map(|spec| reboot(spec, &mut outcome, setup));
             theirs?;
@@ -98,7 +97,7 @@ pub(crate) fn measure(
 
 impl Subject {
     /// Starts the system, sets every key, and waits until it is idle.
-    fn start(spec: Spec, value_bytes: u32, setup: &Setup) -> Result<Self> {
+    fn start(spec: Spec, load: CacheLoad, setup: &Setup) -> Result<Self> {
         let parents = [&setup.dir].into_iter().chain(&setup.follower_dirs);
         let dirs: Vec<RunDir> = parents
             .map(|parent| RunDir::new(parent))
@@ -109,7 +108,6 @@ impl Subject {
             ..setup.clone()
         };
         let system = System::start(spec, setup)?;
-        let load = CacheLoad::new(value_bytes, setup);
         let began = Instant::now();
         load.fill(system.port(Route::Leader)?)?;
         let fill_time = began.elapsed();
@@ -134,22 +132,36 @@ impl Subject {
 
 fn steady(
     spec: Spec,
-    value_bytes: u32,
+    load: CacheLoad,
     rate: f64,
     time: Duration,
     outcome: &mut Outcome,
     setup: &Setup,
 ) -> Result<Load> {
-    let mut subject = Subject::start(spec, value_bytes, setup)?;
+    let mut subject = Subject::start(spec, load, setup)?;
     let sets = subject.run(rate, time)?;
     subject.report(sets, outcome);
     Ok(sets)
 }
 
+/// Measures both systems, and returns the first one's p99 of SET in ms.
+fn p99_beside(
+    both: [Spec; 2],
+    load: CacheLoad,
+    rate: f64,
+    outcome: &mut Outcome,
+    setup: &Setup,
+) -> Result<f64> {
+    let time = setup.sizes.long * 10 / 3;
+    let [ours, theirs] = both.map(|spec| steady(spec, load, rate, time, outcome, setup));
+    theirs?;
+    Ok(ours?.p99_ms)
+}
+
 /// Returns the time until the peak rate is served, over the time to read the files. If the rate is not
 /// reached, it counts the time until the row gives up.
 fn reboot(spec: Spec, outcome: &mut Outcome, setup: &Setup) -> Result<f64> {
-    let mut subject = Subject::start(spec, USUAL_VALUE_BYTES, setup)?;
+    let mut subject = Subject::start(spec, CacheLoad::new(USUAL_VALUE_BYTES, setup), setup)?;
     subject.run(USUAL_RATE, setup.sizes.long / 6)?;
     subject.system.kill();
     let reading = page_cache::evict_and_time_reading(subject.dirs[0].path())?;
@@ -177,7 +189,7 @@ fn reboot(spec: Spec, outcome: &mut Outcome, setup: &Setup) -> Result<f64> {
 fn bulk_loads(spec: Spec, outcome: &mut Outcome, setup: &Setup) -> Result<f64> {
     let mut hangs = 0;
     for _ in 0..setup.sizes.rounds {
-        let mut subject = Subject::start(spec, USUAL_VALUE_BYTES, setup)?;
+        let mut subject = Subject::start(spec, CacheLoad::new(USUAL_VALUE_BYTES, setup), setup)?;
         for node in subject
             .system
             .kvd()
@@ -194,7 +206,7 @@ fn bulk_loads(spec: Spec, outcome: &mut Outcome, setup: &Setup) -> Result<f64> {
 
 /// Returns the highest p99 of SET in ms, among the loads beside a backup and BGSAVE on the leader.
 fn backup(spec: Spec, outcome: &mut Outcome, setup: &Setup) -> Result<f64> {
-    let mut subject = Subject::start(spec, USUAL_VALUE_BYTES, setup)?;
+    let mut subject = Subject::start(spec, CacheLoad::new(USUAL_VALUE_BYTES, setup), setup)?;
     let term_before = leader_term(&mut subject.system)?;
     let port = subject.system.port(Route::Leader)?;
     let time = setup.sizes.long / 2;
