@@ -50,7 +50,6 @@ impl Writeback {
 
     /// Runs the flush of a memtable. The tree makes no call for its entries, so a thread can only follow
     /// its tables.
-    #[expect(clippy::disallowed_methods, reason = "a plugin owns its threads")]
     pub(crate) fn beside_flush<T>(&self, flush: impl FnOnce() -> T) -> T {
         let (running, ended) = mpsc::channel::<()>();
         let follow = move || {

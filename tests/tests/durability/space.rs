@@ -250,7 +250,7 @@ fn files_on_a_tmpfs_count_towards_the_memory_of_a_container() {
     run(&["umount", "--lazy", text(&data), "/sys/fs/cgroup"]);
 }
 
-/// redb stores these values in nearly twice their size, so the copy is larger than expected.
+/// At level 13, redb stores these values in nearly twice their size, so the copy is larger than expected.
 #[test]
 fn a_compaction_that_outgrows_its_estimate_causes_no_refusal() {
     const STRINGS: Load = Load {
@@ -260,7 +260,7 @@ fn a_compaction_that_outgrows_its_estimate_causes_no_refusal() {
     };
     let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
-    let mut node = on_volume(temp.path(), "redb", 256 * MIB);
+    let mut node = on_volume(temp.path(), "redb", 256 * MIB).with(&["--max-feature-level", "13"]);
     node.start();
     for _ in 0..2 {
         STRINGS.run(&node, 1, |_| {});
@@ -292,7 +292,12 @@ fn deletions_pass_the_writes_that_wait_for_space_but_scripts_do_not() {
     let node = delayable(on_volume(temp.path(), "redb", 128 * MIB));
     let mut node = node.env("LD_PRELOAD", &libraries);
     node.start();
-    Load { keys: 400, ..PAGES }.run(&node, 1, |_| {});
+    let values = Load {
+        keys: 400,
+        value_bytes: 65_000,
+        ..PAGES
+    };
+    values.run(&node, 1, |_| {});
     until("the values are in the engine, and the log is gone", || {
         let engine = node.info_number("backend_disk_bytes");
         let files = allocated_bytes(&node.dir);

@@ -374,7 +374,7 @@ fn an_engine_refusing_a_batch_within_its_limits_stops_the_node() {
     let temp = tempfile::tempdir().unwrap();
     let mut node = node_with("refuse in write", temp.path());
     node.start();
-    let value = "v".repeat(100_000);
+    let value = "v".repeat(250_000);
     assert_eq!(node.client().call(&["SET", "a", &value]), Reply::Ok);
     for _ in 0..2 {
         until("the node exits", || node.exited().is_some());

@@ -12,13 +12,13 @@ use crate::dialogue::Dialogue as _;
 
 const KEYS: usize = 2000;
 
-/// A node that has found its reads slow. Each key has a page of its own, and few are in any cache.
+/// A node that has found its reads slow. At most three keys share a page, and few are in any cache.
 /// `writes` also run for each key, with `#` for its number and `_` for a long value.
 fn cold_node(root: &Path, writes: &[&str]) -> Node {
     let flags = ["--backend-opt", "cache_size=1MiB"];
     let mut node = delayable(Node::new(root, "node0", "redb").with(&flags));
     node.start();
-    let (mut client, value) = (node.client(), "x".repeat(3000));
+    let (mut client, value) = (node.client(), "x".repeat(1200));
     (0..KEYS).for_each(|n| client.say(&format!("SET k{n} {value}")));
     (0..KEYS).for_each(|_| client.hears("OK"));
     for write in writes {
@@ -69,6 +69,18 @@ fn the_keys_of_a_read_or_a_write_are_fetched_together_while_cached_keys_are_serv
         release(&node);
         cold.hears("30");
     }
+}
+
+#[test]
+fn the_values_of_middle_size_of_one_command_are_fetched_together() {
+    let (_shared, temp) = (shared(), tempfile::tempdir().unwrap());
+    let node = cold_node(temp.path(), &["SET v# ___"]);
+    let keys: String = (0..30).map(|n| format!(" v{}", 60 * n)).collect();
+    let mut client = node.client();
+    // Their records are cached from here on.
+    client.asks(&format!("EXISTS{keys}"), "30");
+    let values = overlapping(&node, "MGET", 12, || client.run(&format!("MGET{keys}")));
+    assert!(values == Reply::Array(vec![Reply::bulk("x".repeat(2700)); 30]));
 }
 
 #[test]
