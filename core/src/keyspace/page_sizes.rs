@@ -15,7 +15,7 @@ use crate::level::{FITTED_PAGES_LEVEL, PAGED_VALUES_LEVEL};
 /// nearly every key.
 pub(super) const INLINE_VALUE_BYTES_MAX: usize = 1200;
 
-/// The same for [`PageSizes::Equal`].
+/// At levels 12 and 13, only a value above this length gets pages.
 pub(super) const EQUAL_INLINE_BYTES_MAX: usize = 8 << 10;
 
 /// A record with a tail is no longer than one with a whole value.

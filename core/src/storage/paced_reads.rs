@@ -10,8 +10,8 @@ use super::{Flow, Stopwatch, threads};
 
 type Visitor<'a> = &'a mut dyn FnMut(&[u8], &[u8]) -> Flow;
 
-/// Paces the reads of one engine call. The default does not.
-#[derive(Clone, Copy, Default)]
+/// Paces the reads of one engine call, if it belongs to background work.
+#[derive(Clone, Copy)]
 pub(super) struct ReadPacer(Option<(Stopwatch, fn(Duration))>);
 
 impl ReadPacer {

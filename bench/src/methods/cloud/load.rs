@@ -68,7 +68,7 @@ impl CacheLoad {
         }
     }
 
-    /// The same load on a part of its keys.
+    /// Shrinks the data, and keeps the shape of the requests.
     pub(super) fn with_keys_divided_by(self, divisor: u64) -> Self {
         CacheLoad {
             keys: self.keys.div_ceil(divisor),
