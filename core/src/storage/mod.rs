@@ -234,6 +234,13 @@ pub trait Engine: Read + Send + Sync {
         is_listed.then(|| self.property(name)).flatten()
     }
 
+    /// Whether it declares that its reads never wait for its writes.
+    #[doc(hidden)]
+    fn has_concurrent_reads(&self) -> bool {
+        let declared = self.listed_property(kvd_plugin_api::tuning::CONCURRENT_READS);
+        declared.as_deref() == Some("yes")
+    }
+
     /// Whether its reads wait for a disk at present.
     #[doc(hidden)]
     fn is_slow(&self) -> bool {

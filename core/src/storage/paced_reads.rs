@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use super::read_waits::WAIT_NS_MIN;
+use super::read_waits::has_waited;
 use super::{Flow, Stopwatch, threads};
 
 type Visitor<'a> = &'a mut dyn FnMut(&[u8], &[u8]) -> Flow;
@@ -60,9 +60,8 @@ impl ReadPacer {
     }
 }
 
-/// Copying a byte may take a nanosecond.
 fn pause_if_waited(pause: fn(Duration), took: Duration, bytes: usize) {
-    if took > Duration::from_nanos(WAIT_NS_MIN + bytes as u64) {
+    if has_waited(took, bytes) {
         pause(took);
     }
 }

@@ -4,7 +4,7 @@ use std::path::Path;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use kvd_plugin_api::host;
-use kvd_plugin_api::tuning::{CONCURRENT_READS, READ_AHEAD};
+use kvd_plugin_api::tuning::READ_AHEAD;
 
 use super::paced_reads::ReadPacer;
 use super::warm::Warmer;
@@ -55,18 +55,17 @@ impl PluginEngine {
         calls: Arc<Calls>,
     ) -> Result<Self> {
         let engine = calls.during("open", || plugin.open(dir, options))?;
-        let properties = engine.properties();
-        let is_listed = |name: &str| properties.iter().any(|listed| listed == name);
-        Ok(PluginEngine {
-            wants_read_ahead: is_listed(READ_AHEAD),
-            concurrent_reads: is_listed(CONCURRENT_READS)
-                && engine.property(CONCURRENT_READS).as_deref() == Some("yes"),
+        let mut opened = PluginEngine {
+            wants_read_ahead: engine.properties().iter().any(|name| name == READ_AHEAD),
+            concurrent_reads: false,
             engine,
             plugin: plugin.clone(),
             costs: Arc::new(Costs::new(stopwatch)),
             calls,
             options: Mutex::new(options.to_vec()),
-        })
+        };
+        opened.concurrent_reads = opened.has_concurrent_reads();
+        Ok(opened)
     }
 
     fn write_with_read_ahead(&self, batch: &[Op<'_>], mark: &Mark) -> Result<()> {

@@ -17,6 +17,11 @@ pub(super) const WAIT_NS_MIN: u64 = if cfg!(debug_assertions) {
     60_000
 };
 
+/// Whether a read of `bytes` that `took` so long has waited. Copying a byte may take a nanosecond.
+pub(super) fn has_waited(took: Duration, bytes: usize) -> bool {
+    took > Duration::from_nanos(WAIT_NS_MIN + bytes as u64)
+}
+
 /// Beside a write, reads become slow only at this many times the usual limit. They also wait for the
 /// engine's locks then, and more reading threads would lengthen those waits.
 const BESIDE_WRITE_FACTOR: u64 = 4;

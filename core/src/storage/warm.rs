@@ -4,7 +4,7 @@
 
 use std::time::Duration;
 
-use super::read_waits::WAIT_NS_MIN;
+use super::read_waits::has_waited;
 use super::{Op, ReadThreads};
 
 /// Reads wait for a disk if the second number of the first do. A single one may have been preempted.
@@ -67,14 +67,13 @@ impl Warmer<'_> {
 
     /// For cached pages, threads would only cost time.
     fn are_cold(&self, changes: &[Op<'_>]) -> bool {
-        let has_waited = |change: &&Op<'_>| {
+        let is_cold = |change: &&Op<'_>| {
             let mut bytes = 0;
             let time = self.threads.time_of(|| bytes = self.read(change));
-            // Copying a byte may take a nanosecond.
-            time > Duration::from_nanos(WAIT_NS_MIN + bytes as u64)
+            has_waited(time, bytes)
         };
         let samples = changes.iter().step_by(changes.len() / SAMPLES + 1);
-        samples.filter(has_waited).take(SLOW_SAMPLES_MIN).count() == SLOW_SAMPLES_MIN
+        samples.filter(is_cold).take(SLOW_SAMPLES_MIN).count() == SLOW_SAMPLES_MIN
     }
 
     fn read(&self, change: &Op<'_>) -> usize {

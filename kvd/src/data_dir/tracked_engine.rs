@@ -183,6 +183,10 @@ impl Engine for TrackedEngine {
         self.engine.listed_property(name)
     }
 
+    fn has_concurrent_reads(&self) -> bool {
+        self.engine.has_concurrent_reads()
+    }
+
     fn is_slow(&self) -> bool {
         self.engine.is_slow()
     }

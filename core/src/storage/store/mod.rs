@@ -17,8 +17,6 @@ use std::collections::BTreeMap;
 use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard};
 
-use kvd_plugin_api::tuning::CONCURRENT_READS;
-
 pub use self::fetch::FetchingRead;
 use self::lazy_view::FallbackView;
 use self::pins::Readers;
@@ -196,7 +194,7 @@ impl Store {
     #[must_use]
     pub fn with_short_writes(mut self) -> Self {
         if let Some(threads) = threads::lent()
-            && self.engine.listed_property(CONCURRENT_READS).as_deref() != Some("yes")
+            && !self.engine.has_concurrent_reads()
         {
             self.short_writes = Some(ShortWrites::new(threads));
             self.limit_writes(FIRST_WEIGHT);

@@ -1,7 +1,7 @@
 //! The debt that an engine reports of its own merges.
 
 use kvd_core::storage::Engine;
-use kvd_plugin_api::tuning::{CONCURRENT_READS, MERGE_DEBT};
+use kvd_plugin_api::tuning::MERGE_DEBT;
 
 use super::gauges::Gauge;
 
@@ -19,8 +19,7 @@ pub(super) struct MergeDebt {
 impl MergeDebt {
     /// Whether `engine` reports a debt, and any thread may ask for it.
     pub(super) fn is_reported_by(engine: &dyn Engine) -> bool {
-        engine.listed_property(CONCURRENT_READS).as_deref() == Some("yes")
-            && engine.listed_property(MERGE_DEBT).is_some()
+        engine.has_concurrent_reads() && engine.listed_property(MERGE_DEBT).is_some()
     }
 
     /// `None` without a debt.
