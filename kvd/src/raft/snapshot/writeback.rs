@@ -11,8 +11,9 @@ use kvd_plugin_api::{begin_write_out, write_out_pieces};
 use crate::env;
 use crate::env::disk_share::{self, BackgroundWork};
 
-/// The bytes under writeback at a time. A default cloud volume needs 4 ms for them.
+/// The bytes under writeback at a time, and the time that a default cloud volume needs for them.
 const PIECE: u64 = 512 << 10;
+const PIECE_TIME: Duration = Duration::from_millis(4);
 
 /// A longer file may slow the log's syncs for a noticeable time.
 const LARGE_FILE_BYTES: u64 = 8 << 20;
@@ -103,16 +104,24 @@ impl PieceWriter {
     }
 
     fn write_back(&mut self, file: &File, piece: Range<u64>) -> io::Result<()> {
+        let filled = env::stopwatch();
         write_out_pieces(file, iter::once(piece.clone()), 0.0)?;
         env::note_progress();
         if piece.end > LARGE_FILE_BYTES {
             disk_share::note_bulk_piece();
         }
-        self.work
-            .yield_after(env::stopwatch().saturating_sub(self.resumed));
+        let filling = filled.saturating_sub(self.resumed);
+        let waiting = env::stopwatch().saturating_sub(filled);
+        self.work.yield_after(time_on_disk(filling, waiting));
         self.resumed = env::stopwatch();
         Ok(())
     }
+}
+
+/// How long a piece has used the disk, if the next one took `filling` and its writer was then `waiting`.
+/// A long filling has waited for the network, or for reads that have had their own pauses.
+fn time_on_disk(filling: Duration, waiting: Duration) -> Duration {
+    filling.min(PIECE_TIME) + waiting
 }
 
 #[cfg(test)]
@@ -128,6 +137,13 @@ mod tests {
         };
         assert!(matches!(work(false), BackgroundWork::Job { .. }));
         assert_eq!(work(true), BackgroundWork::Urgent);
+    }
+
+    #[test]
+    fn a_slow_source_does_not_lengthen_the_pause() {
+        let ms = Duration::from_millis;
+        assert_eq!(time_on_disk(ms(1), ms(30)), ms(31));
+        assert_eq!(time_on_disk(ms(400), ms(0)), PIECE_TIME);
     }
 
     #[test]
