@@ -236,7 +236,9 @@ impl Store {
             written.unwrap_or(Ok(())).map_err(from_lsm)?;
             pacer.add(entry_bytes(op));
         }
-        ingestion.finish().map_err(from_lsm)?;
+        // The tree flushes its memtable here, since that is older than the batch.
+        let finish = || ingestion.finish();
+        self.writeback.beside_flush(finish).map_err(from_lsm)?;
         self.background.merge_soon();
         Ok(true)
     }
