@@ -5,11 +5,16 @@ use std::ops::ControlFlow;
 use sha2::{Digest, Sha256};
 
 use super::collection::{Collection, Tree};
+use super::deferred_records::{DeferredRecord, DeferredRecords};
 use super::encoding::Place;
 use super::record::Header;
 use super::types::pieces::ValuePieces;
 use super::{Db, Failure, Kind, View};
-use crate::storage::Flow;
+use crate::level::FITTED_PAGES_LEVEL;
+use crate::storage::{Flow, continue_if};
+
+/// The records and pages that one stop of the scan serves. It changes the work that a digest counts.
+const DEFERRED_BYTES_MAX: u64 = 1 << 20;
 
 impl View<'_> {
     /// SHA-256, truncated to 20 bytes, over the keys of all databases in stored order (key, type,
@@ -42,36 +47,50 @@ impl View<'_> {
     }
 
     fn digest_keys(&self, hash: &mut Sha256) -> Result<(), Failure> {
+        // Each stop of the scan counts as work, so the earlier levels stop at every value with pages.
+        let deferred_bytes_max = if self.level() >= FITTED_PAGES_LEVEL {
+            DEFERRED_BYTES_MAX
+        } else {
+            0
+        };
         let mut resume_at = Some((Place::first_of(0), Vec::new()));
-        while let Some((from, from_key)) = resume_at.take() {
-            // A scan callback cannot read pages, so the scan pauses at a record that has some.
-            let mut paused = Ok(None);
+        while let Some((from, from_key)) = resume_at {
+            let mut deferred = DeferredRecords::new();
+            let mut result = Ok(());
             self.records(from, None, &mut |place, key, header, payload, live| {
                 if !live || (place, key) < (from, &from_key) {
                     return Flow::Continue;
                 }
-                add(hash, key);
-                if self.db() != Db::FIRST {
-                    hash.update([self.db().number()]);
+                if deferred.must_take(header) {
+                    return deferred.push(place, key, header, payload, deferred_bytes_max);
                 }
-                hash.update(header.meta.kind.name());
-                // An expiry of zero cannot exist: it would have been due at every time.
-                hash.update(header.meta.expires_at_ms.unwrap_or(0).to_le_bytes());
-                paused = match header.layout.pages {
-                    Some(_) => Ok(Some((*header, payload.to_vec()))),
-                    None => self.digest_value(hash, header, payload).map(|()| None),
-                };
-                if matches!(paused, Ok(None)) {
-                    return Flow::Continue;
-                }
-                resume_at = Some((place, [key, &[0]].concat()));
-                Flow::Stop
+                result = self.digest_record(hash, key, header, payload);
+                continue_if(result.is_ok())
             })?;
-            if let Some((header, payload)) = paused? {
-                self.digest_value(hash, &header, &payload)?;
+            result?;
+            for record in deferred.iter(self) {
+                self.digest_record(hash, &record.key, &record.header, &record.payload)?;
             }
+            resume_at = deferred.last().map(DeferredRecord::successor);
         }
         Ok(())
+    }
+
+    fn digest_record(
+        &self,
+        hash: &mut Sha256,
+        key: &[u8],
+        header: &Header,
+        payload: &[u8],
+    ) -> Result<(), Failure> {
+        add(hash, key);
+        if self.db() != Db::FIRST {
+            hash.update([self.db().number()]);
+        }
+        hash.update(header.meta.kind.name());
+        // An expiry of zero cannot exist: it would have been due at every time.
+        hash.update(header.meta.expires_at_ms.unwrap_or(0).to_le_bytes());
+        self.digest_value(hash, header, payload)
     }
 
     fn digest_value(

@@ -8,6 +8,7 @@
 
 pub mod collection;
 mod databases;
+mod deferred_records;
 mod digest;
 pub mod encoding;
 mod expiry_floor;

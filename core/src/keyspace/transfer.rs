@@ -17,6 +17,7 @@ use std::collections::BTreeMap;
 use xxhash_rust::xxh3::xxh3_128_with_seed;
 
 use super::collection::{damaged, put_sized, put_varint};
+use super::deferred_records::{DeferredRecord, DeferredRecords};
 use super::encoding::{self, Place};
 use super::record::Header;
 use super::{DATABASES, Db, Failure, SlotRange, View, hash48};
@@ -167,8 +168,8 @@ impl Exporter {
         Ok(out)
     }
 
-    /// Reads up to the first record with pages, which a scan callback cannot read. Returns whether
-    /// the database is complete.
+    /// Makes one scan of the database, and reads the pages of the records that it has met. Returns
+    /// whether the database is complete.
     fn read_records(
         &mut self,
         view: &View<'_>,
@@ -176,69 +177,74 @@ impl Exporter {
         out: &mut Vec<u8>,
     ) -> Result<bool, Failure> {
         let (from, from_key) = self.next.clone();
-        let mut stop = None;
-        view.stored_records(
-            from,
-            bounds(self.range)[1],
-            &mut |place, key, header, payload| {
-                if (place, key) < (from, &from_key) {
-                    return Flow::Continue;
-                }
-                if out.len() < bytes && header.layout.pages.is_none() {
-                    self.put_record(view.db(), key, header, payload, out);
-                    return Flow::Continue;
-                }
+        let to = bounds(self.range)[1];
+        let mut deferred = DeferredRecords::new();
+        let mut is_complete = true;
+        view.stored_records(from, to, &mut |place, key, header, payload| {
+            if (place, key) < (from, &from_key) {
+                return Flow::Continue;
+            }
+            if out.len() >= bytes {
                 self.next = (place, key.to_vec());
-                stop = Some(
-                    header
-                        .layout
-                        .pages
-                        .map(|id| (id, *header, payload.to_vec())),
-                );
-                Flow::Stop
-            },
-        )?;
-        let is_complete = stop.is_none();
-        if let Some((id, header, payload)) = stop.flatten()
-            && out.len() < bytes
-            && self.read_pages(view, id, bytes, out)?
-        {
-            let key = std::mem::take(&mut self.next.1);
-            self.put_record(view.db(), &key, &header, &payload, out);
-            (self.next.1, self.next_page) = ([&key[..], &[0]].concat(), 0);
+                is_complete = false;
+                return Flow::Stop;
+            }
+            if deferred.must_take(header) {
+                is_complete = false;
+                return deferred.push(place, key, header, payload, (bytes - out.len()) as u64);
+            }
+            self.put_record(view.db(), key, header, payload, out);
+            Flow::Continue
+        })?;
+        for record in deferred.iter(view) {
+            if out.len() >= bytes || !self.read_pages(view, record, bytes, out)? {
+                self.next = (record.place, record.key.clone());
+                break;
+            }
+            self.put_record(view.db(), &record.key, &record.header, &record.payload, out);
+            self.next = record.successor();
+            self.next_page = 0;
         }
         Ok(is_complete)
     }
 
-    /// Returns whether it has read the last page.
+    /// Returns whether no page of `record` is left.
     fn read_pages(
         &mut self,
         view: &View<'_>,
-        id: u64,
+        record: &DeferredRecord,
         bytes: usize,
         out: &mut Vec<u8>,
     ) -> Result<bool, Failure> {
+        let Some(id) = record.header.layout.pages else {
+            return Ok(true);
+        };
         put_varint(out, PAGES);
         put_varint(out, view.db().number().into());
-        put_sized(out, &self.next.1);
-        let seed = hash48(&self.next.1) ^ u64::from(view.db().number()) << 48;
-        let (from, to) = (
-            encoding::page_key(id, self.next_page),
-            encoding::page_key(id + 1, 0),
-        );
-        let range = between(&from, &to);
+        put_sized(out, &record.key);
+        let seed = hash48(&record.key) ^ u64::from(view.db().number()) << 48;
+        // The length of a string or document names its pages, and a lookup is cheaper than a scan.
+        if let Some(value) = record.header.paged_value() {
+            for (number, _) in value.pages_from(0).skip(self.next_page as usize) {
+                let mut put = |page: &[u8]| self.put_page(number as u64, page, seed, out);
+                if !view.read().get(&value.page_key(number), &mut put)? {
+                    return Err(damaged());
+                }
+                if out.len() >= bytes {
+                    return Ok(false);
+                }
+            }
+            return Ok(true);
+        }
+        let from = encoding::page_key(id, self.next_page);
+        let to = encoding::page_key(id + 1, 0);
         let mut is_complete = Ok(true);
-        view.read().scan(range, &mut |key, page| {
+        view.read().scan(between(&from, &to), &mut |key, page| {
             let Some(number) = encoding::page_number(key) else {
                 is_complete = Err(damaged());
                 return Flow::Stop;
             };
-            let start = out.len();
-            put_varint(out, PAGE);
-            put_varint(out, number);
-            put_sized(out, page);
-            self.hash(&out[start..], seed);
-            self.next_page = number + 1;
+            self.put_page(number, page, seed, out);
             if out.len() < bytes {
                 return Flow::Continue;
             }
@@ -246,6 +252,15 @@ impl Exporter {
             Flow::Stop
         })?;
         is_complete
+    }
+
+    fn put_page(&mut self, number: u64, page: &[u8], seed: u64, out: &mut Vec<u8>) {
+        let start = out.len();
+        put_varint(out, PAGE);
+        put_varint(out, number);
+        put_sized(out, page);
+        self.hash(&out[start..], seed);
+        self.next_page = number + 1;
     }
 
     fn put_record(

@@ -32,6 +32,7 @@ pub(crate) fn entries(read: &dyn Read) -> Vec<(Vec<u8>, Vec<u8>)> {
 pub(crate) struct Meter {
     /// Point reads and scans.
     pub(crate) calls: Cell<usize>,
+    pub(crate) scans: Cell<usize>,
     /// The size of the values that point reads returned.
     pub(crate) value_bytes: Cell<usize>,
     pub(crate) scanned_entries: Cell<usize>,
@@ -50,6 +51,7 @@ impl Read for Metered<'_> {
 
     fn scan(&self, range: Range<'_>, out: &mut dyn FnMut(&[u8], &[u8]) -> Flow) -> Result<()> {
         self.1.calls.update(|calls| calls + 1);
+        self.1.scans.update(|scans| scans + 1);
         self.0.scan(range, &mut |key, value| {
             self.1.scanned_entries.update(|entries| entries + 1);
             out(key, value)

@@ -7,10 +7,10 @@ use crate::keyspace::page_sizes::{
     DOCUMENT_PAGE_BYTES, EQUAL_INLINE_BYTES_MAX, INLINE_VALUE_BYTES_MAX, STRING_PAGE_BYTES,
 };
 use crate::keyspace::transfer::Exporter;
-use crate::keyspace::{SlotRange, Sweeper};
+use crate::keyspace::{SlotRange, Sweeper, View};
 use crate::level::{FITTED_PAGES_LEVEL, PAGED_VALUES_LEVEL, WORK_LEVEL};
 use crate::rdb::export;
-use crate::storage::fixtures::entries;
+use crate::storage::fixtures::{Meter, Metered, entries};
 
 const LENGTHS: [usize; 13] = [
     3,
@@ -246,6 +246,72 @@ fn a_move_keeps_both_forms_and_an_unfinished_one_leaks_no_page() {
         }
         target.run("DEL old new");
         assert_no_page_is_left(&target);
+    }
+}
+
+/// Runs `read` on the client's state, and returns what it has read.
+fn metered(client: &TestClient, read: impl FnOnce(&View<'_>)) -> Meter {
+    let state = client.store.read().unwrap();
+    let meter = Meter::default();
+    read(&View::new(&Metered(&state, &meter), client.now_ms, client.now_ms).unwrap());
+    meter
+}
+
+/// Short strings, values of middle size and a few paged lists, 2 MB in all.
+fn mixed_values(level: u16) -> TestClient {
+    let mut client = TestClient::at_level(level);
+    client.fill("MSET", 600, |n| {
+        format!("k{n} {}", text([9, 2000, 4266, 1300, 10_000][n % 5]))
+    });
+    for list in 0..3 {
+        client.fill(&format!("RPUSH list{list}"), 300, |n| text(100 + n % 7));
+    }
+    client
+}
+
+#[test]
+fn a_digest_and_a_move_make_no_scan_for_each_value_of_middle_size() {
+    let client = mixed_values(FITTED_PAGES_LEVEL);
+    let of_digest = metered(&client, |view| _ = view.digest().unwrap());
+    assert!(of_digest.scans.get() < 20, "{:?}", of_digest.scans);
+    let of_move = metered(&client, |view| {
+        let mut exporter = Exporter::new(SlotRange::ALL);
+        while !exporter.is_done() {
+            exporter.chunk(view, 1 << 20).unwrap();
+        }
+    });
+    assert!(of_move.scans.get() < 20, "{:?}", of_move.scans);
+}
+
+#[test]
+fn a_move_of_mixed_values_is_the_same_in_chunks_of_any_size() {
+    let mut source = mixed_values(FITTED_PAGES_LEVEL);
+    let inline_digest = digest(&mut mixed_values(WORK_LEVEL));
+    assert_eq!(digest(&mut source), inline_digest);
+    let mut move_digests = Vec::new();
+    for bytes in [1, 3000, 50_000, 1 << 20, 8 << 20] {
+        let mut target = TestClient::at_level(FITTED_PAGES_LEVEL);
+        let mut exporter = Exporter::new(SlotRange::ALL);
+        while !exporter.is_done() {
+            let chunk = source.transact(|txn| exporter.chunk(&txn.view(), bytes).unwrap());
+            assert!(chunk.len() < bytes + 11_000, "{bytes}");
+            assert!(target.transact(|txn| txn.load_chunk(SlotRange::ALL, &chunk).unwrap()));
+        }
+        assert_eq!(digest(&mut target), inline_digest, "{bytes}");
+        move_digests.push(exporter.digest);
+    }
+    move_digests.dedup();
+    assert_eq!(move_digests.len(), 1);
+}
+
+#[test]
+fn reading_ahead_fetches_all_pages_of_a_value_that_was_once_a_single_page() {
+    let mut client = TestClient::at_level(FITTED_PAGES_LEVEL);
+    for (len, fetched) in [(100_000, 100_000), (700_000, STRING_PAGE_BYTES)] {
+        client.run(&format!("SET k {}", text(len)));
+        let meter = metered(&client, |view| view.warm_pages(b"k").unwrap());
+        let bytes = meter.value_bytes.get();
+        assert!((fetched..fetched + 1000).contains(&bytes), "{len}: {bytes}");
     }
 }
 

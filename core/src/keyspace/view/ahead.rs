@@ -1,6 +1,8 @@
 //! Overlaps the waits of a loop whose items each need a few reads of a slow engine.
 
 use super::View;
+use crate::keyspace::page_sizes::STRING_PAGE_BYTES;
+use crate::keyspace::record::Header;
 use crate::keyspace::{Failure, encoding};
 use crate::storage::{Read, between, continue_if};
 
@@ -73,11 +75,19 @@ impl<'a> View<'a> {
 
     /// Brings the first pages of the value at `key` into memory.
     pub(crate) fn warm_pages(&self, key: &[u8]) -> Result<(), Failure> {
-        let Some(header) = self.peek(key, &mut |header, _| *header)? else {
-            return Ok(());
-        };
+        match self.peek(key, &mut |header, _| *header)? {
+            Some(header) => self.warm_pages_of(&header),
+            None => Ok(()),
+        }
+    }
+
+    /// Brings the first pages of the record with this `header` into memory.
+    pub(in crate::keyspace) fn warm_pages_of(&self, header: &Header) -> Result<(), Failure> {
         if let Some(value) = header.paged_value() {
-            self.source.get(&value.page_key(0), &mut |_| {})?;
+            let pages = value.pages_from(0);
+            for (number, _) in pages.take_while(|(_, page)| page.start < STRING_PAGE_BYTES) {
+                self.source.get(&value.page_key(number), &mut |_| {})?;
+            }
         } else if let Some(id) = header.layout.pages {
             let ([from, to], mut bytes) = ([id, id + 1].map(|id| encoding::page_key(id, 0)), 0);
             let mut keys = Vec::new();
