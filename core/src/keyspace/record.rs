@@ -288,6 +288,12 @@ pub(super) fn decode(record: &[u8]) -> storage::Result<(Header, &[u8])> {
     decode_known(record).ok_or_else(|| corruption("a record has an unknown type, flag or length"))
 }
 
+/// The key of the first page, if the record is that of a string or document with pages.
+pub(super) fn first_page_key(record: &[u8]) -> Option<storage::ShortKey> {
+    let (header, _) = decode_known(record)?;
+    Some(header.paged_value()?.page_key(0)[..].into())
+}
+
 #[inline]
 fn decode_known(record: &[u8]) -> Option<(Header, &[u8])> {
     let (&[kind, flags], rest) = record.split_first_chunk()?;

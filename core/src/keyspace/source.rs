@@ -3,7 +3,8 @@
 use super::collection::Edit;
 use super::txn::ChangedPages;
 use crate::storage::{
-    AheadStep, Fetched, Flow, KeyCount, Memtable, Range, Read, Result, SharedValue, ShortKey, Stack,
+    AheadStep, Fetched, Flow, KeyCount, Memtable, NextKey, Range, Read, Result, SharedValue,
+    ShortKey, Stack,
 };
 
 /// A base, optionally overlaid with a transaction's changes.
@@ -47,8 +48,8 @@ impl<'a> Source<'a> {
 }
 
 impl Read for Source<'_> {
-    fn prefetch(&self, keys: &mut dyn Iterator<Item = ShortKey>) {
-        self.stack.prefetch(keys);
+    fn prefetch(&self, keys: &mut dyn Iterator<Item = ShortKey>, next_key: NextKey) {
+        self.stack.prefetch(keys, next_key);
     }
 
     fn get(&self, key: &[u8], out: &mut dyn FnMut(&[u8])) -> Result<bool> {

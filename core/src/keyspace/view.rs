@@ -244,8 +244,8 @@ impl<'a> View<'a> {
                 .as_slice()
                 .into()
         };
-        self.read()
-            .prefetch(&mut keys.filter(is_worth).map(engine_key));
+        let mut keys = keys.filter(is_worth).map(engine_key);
+        self.read().prefetch(&mut keys, record::first_page_key);
     }
 
     /// The counters and the epoch.

@@ -52,6 +52,9 @@ pub use threads::{ReadThreads, overlap_reads_with};
 /// An engine key that usually needs no allocation.
 pub(crate) type ShortKey = smallvec::SmallVec<u8, 64>;
 
+/// Finds the key that is used after a value, for [`Read::prefetch`].
+pub(crate) type NextKey = fn(&[u8]) -> Option<ShortKey>;
+
 /// See [`Read::read_ahead`]. Any of its reads may fail.
 #[doc(hidden)]
 pub type AheadStep<'a> = &'a (dyn Fn(&dyn Read, usize) + Sync);
@@ -75,9 +78,10 @@ pub trait Read {
     /// The engine's own failure.
     fn scan(&self, range: Range<'_>, out: &mut dyn FnMut(&[u8], &[u8]) -> Flow) -> Result<()>;
 
-    /// A hint that these keys are about to be read or written. It has no visible effect.
+    /// A hint that these keys are about to be read or written, and then those that their values name.
+    /// It has no visible effect.
     #[doc(hidden)]
-    fn prefetch(&self, _keys: &mut dyn Iterator<Item = ShortKey>) {}
+    fn prefetch(&self, _keys: &mut dyn Iterator<Item = ShortKey>, _next_key: NextKey) {}
 
     /// Whether a miss waits for a disk, and [`Self::read_ahead`] can overlap such waits.
     #[doc(hidden)]

@@ -2,10 +2,12 @@
 
 use std::sync::{Arc, OnceLock};
 
+use smallvec::SmallVec;
+
 use super::key_filter::KeyFilter;
 use super::runs::{Keys, Run};
 use super::table::{Lease, PREFETCH_KEYS, Table, Version};
-use super::{Flow, Mark, Range, Read, Result, SharedValue, ShortKey};
+use super::{Flow, Mark, NextKey, Range, Read, Result, SharedValue, ShortKey};
 
 /// Every reader of one state shares its snapshot.
 pub(super) struct Snapshot {
@@ -54,12 +56,26 @@ impl Snapshot {
         self.table.share(key, self.sequence())
     }
 
-    pub(super) fn prefetch(&self, keys: &mut dyn Iterator<Item = ShortKey>) {
+    pub(super) fn prefetch(&self, keys: &mut dyn Iterator<Item = ShortKey>, next_key: NextKey) {
         let table = &self.table;
-        if table.is_worth_prefetching() {
-            let mut hashes = keys.map(|key| table.hash(&key) as u32).peekable();
-            while hashes.peek().is_some() {
-                table.prefetch(hashes.by_ref().take(PREFETCH_KEYS));
+        if !table.is_worth_prefetching() {
+            return;
+        }
+        let mut window = SmallVec::<(u64, ShortKey), PREFETCH_KEYS>::new();
+        loop {
+            window.clear();
+            for key in (&mut *keys).take(PREFETCH_KEYS) {
+                window.push((table.hash(&key), key));
+            }
+            table.prefetch(window.iter().map(|(hash, _)| *hash as u32));
+            // Neighbouring requests are alike, so the first value that names no key ends the search.
+            let next_keys = window.iter().map_while(|(hash, key)| {
+                let follow = |version: &Version| next_key(version.value()?);
+                table.peek(*hash, key, self.sequence(), follow)?
+            });
+            table.prefetch(next_keys.map(|key| table.hash(&key) as u32));
+            if window.len() < PREFETCH_KEYS {
+                return;
             }
         }
     }

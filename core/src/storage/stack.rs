@@ -4,7 +4,8 @@ use bytes::Bytes;
 
 use super::runs::Keys;
 use super::{
-    AheadStep, Fetched, Flow, KeyCount, Memtable, Range, Read, Result, SharedValue, ShortKey,
+    AheadStep, Fetched, Flow, KeyCount, Memtable, NextKey, Range, Read, Result, SharedValue,
+    ShortKey,
 };
 
 /// How many entries of the base a range tombstone may hide in a row before the scan seeks past it.
@@ -47,8 +48,8 @@ impl<L: AsRef<Memtable>> Read for Stack<'_, L> {
         self.base.get(key, out)
     }
 
-    fn prefetch(&self, keys: &mut dyn Iterator<Item = ShortKey>) {
-        self.base.prefetch(keys);
+    fn prefetch(&self, keys: &mut dyn Iterator<Item = ShortKey>, next_key: NextKey) {
+        self.base.prefetch(keys, next_key);
     }
 
     fn can_read_ahead(&self) -> bool {

@@ -128,7 +128,7 @@ impl<'a> Pager<'a> {
     pub(super) fn prefetch(&self, numbers: impl Iterator<Item = u64>) {
         if let Some(id) = self.id {
             let mut keys = numbers.map(|number| encoding::page_key(id, number)[..].into());
-            self.source.prefetch(&mut keys);
+            self.source.prefetch(&mut keys, |_| None);
         }
     }
 

@@ -2,12 +2,12 @@
 
 use crate::command::data::random::Random;
 use crate::command::test_client::TestClient;
-use crate::keyspace::encoding::{GARBAGE, OWNER, PAGE};
+use crate::keyspace::encoding::{GARBAGE, OWNER, PAGE, RECORD};
 use crate::keyspace::page_sizes::{
     DOCUMENT_PAGE_BYTES, EQUAL_INLINE_BYTES_MAX, INLINE_VALUE_BYTES_MAX, STRING_PAGE_BYTES,
 };
 use crate::keyspace::transfer::Exporter;
-use crate::keyspace::{SlotRange, Sweeper, View};
+use crate::keyspace::{SlotRange, Sweeper, View, record};
 use crate::level::{FITTED_PAGES_LEVEL, PAGED_VALUES_LEVEL, WORK_LEVEL};
 use crate::rdb::export;
 use crate::storage::fixtures::{Meter, Metered, entries};
@@ -313,6 +313,22 @@ fn reading_ahead_fetches_all_pages_of_a_value_that_was_once_a_single_page() {
         let bytes = meter.value_bytes.get();
         assert!((fetched..fetched + 1000).contains(&bytes), "{len}: {bytes}");
     }
+}
+
+#[test]
+fn only_the_record_of_a_paged_value_names_a_page_to_prefetch() {
+    let mut client = TestClient::at_level(FITTED_PAGES_LEVEL);
+    client.run(&format!("MSET short v middle {}", text(4266)));
+    client.fill("RPUSH list", 300, |_| text(100));
+    client.reload_from_snapshot();
+    let stored = entries(&**client.store.engine());
+    let records = stored.iter().filter(|(key, _)| key[0] == RECORD);
+    let named: Vec<_> = records
+        .filter_map(|(_, record)| record::first_page_key(record))
+        .collect();
+    assert_eq!(named.len(), 1);
+    let page = stored.iter().find(|(key, _)| key[..] == named[0][..]);
+    assert!(page.unwrap().1[..] == *text(3968).as_bytes());
 }
 
 #[test]

@@ -13,7 +13,8 @@ use crate::storage::overlap::Overlapped;
 use crate::storage::snapshot::Snapshot;
 use crate::storage::table::Fetched;
 use crate::storage::{
-    AheadStep, Engine, Error, ErrorKind, Flow, Mark, Range, Read, Result, SharedValue, ShortKey,
+    AheadStep, Engine, Error, ErrorKind, Flow, Mark, NextKey, Range, Read, Result, SharedValue,
+    ShortKey,
 };
 
 /// The versions that a reader may evict to make room.
@@ -205,8 +206,8 @@ impl Read for Latest<'_> {
         fetch::read_ahead(self, count, step)
     }
 
-    fn prefetch(&self, keys: &mut dyn Iterator<Item = ShortKey>) {
-        self.snapshot.prefetch(keys);
+    fn prefetch(&self, keys: &mut dyn Iterator<Item = ShortKey>, next_key: NextKey) {
+        self.snapshot.prefetch(keys, next_key);
     }
 
     fn share(&self, key: &[u8]) -> Option<SharedValue> {
@@ -267,8 +268,8 @@ impl Read for ReadView {
         fetch::read_ahead(self, count, step)
     }
 
-    fn prefetch(&self, keys: &mut dyn Iterator<Item = ShortKey>) {
-        self.snapshot.prefetch(keys);
+    fn prefetch(&self, keys: &mut dyn Iterator<Item = ShortKey>, next_key: NextKey) {
+        self.snapshot.prefetch(keys, next_key);
     }
 
     fn share(&self, key: &[u8]) -> Option<SharedValue> {
