@@ -8,6 +8,10 @@ use super::encoding::Place;
 use super::record::Header;
 use crate::storage::{Flow, continue_if};
 
+/// About the memory of a copy beside its key and payload. It decides where a digest's scan stops, which
+/// every member must count alike.
+const RECORD_OVERHEAD_BYTES: usize = 192;
+
 pub(super) struct DeferredRecord {
     pub(super) place: Place,
     pub(super) key: Vec<u8>,
@@ -51,7 +55,7 @@ impl DeferredRecords {
         payload: &[u8],
         bytes_max: u64,
     ) -> Flow {
-        let copy_bytes = size_of::<DeferredRecord>() + key.len() + payload.len();
+        let copy_bytes = RECORD_OVERHEAD_BYTES + key.len() + payload.len();
         self.bytes += copy_bytes as u64 + header.page_bytes;
         self.records.push(DeferredRecord {
             place,

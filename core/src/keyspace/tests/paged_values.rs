@@ -283,6 +283,14 @@ fn a_digest_and_a_move_make_no_scan_for_each_value_of_middle_size() {
     assert!(of_move.scans.get() < 20, "{:?}", of_move.scans);
 }
 
+/// A transaction can log a digest, so its count is replicated behaviour.
+#[test]
+fn the_work_of_a_digest_with_several_stops_does_not_change() {
+    let mut client = mixed_values(FITTED_PAGES_LEVEL);
+    client.fill("MSET", 20_000, |n| format!("short{n} {}", text(n % 90 + 1)));
+    assert_eq!(client.work_of("DEBUG DIGEST"), 1_123_752);
+}
+
 #[test]
 fn a_move_of_mixed_values_is_the_same_in_chunks_of_any_size() {
     let mut source = mixed_values(FITTED_PAGES_LEVEL);

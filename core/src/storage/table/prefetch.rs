@@ -24,6 +24,7 @@ impl Table {
 
     /// Changes nothing, and skips a shard that is locked.
     pub(in crate::storage) fn prefetch(&self, hashes: impl Iterator<Item = u32>) {
+        // The iterator may look into the table, so it must end before a shard is locked.
         let hashes: Window<u32> = hashes.collect();
         let locked = hashes.iter().filter_map(|hash| {
             let shard = self.shards[(hash >> 24) as usize % SHARDS].try_lock();
