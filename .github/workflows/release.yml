@@ -59,7 +59,10 @@ jobs:
           persist-credentials: false
       - run: |
           git config --global --add safe.directory '*'
-          packaging/build --out dist
+          apt-get update -qq
+          apt-get install -y -qq --no-install-recommends redis-tools
+          rustup component add llvm-tools
+          packaging/build --pgo --out dist
       - uses: actions/upload-artifact@v4
         with:
           name: packages
@@ -73,7 +76,7 @@ jobs:
       - uses: actions/checkout@v4
         with:
           persist-credentials: false
-      - run: docker build -f deploy/docker/Dockerfile -t kvd .
+      - run: docker build -f deploy/docker/Dockerfile --build-arg PGO=yes -t kvd .
       - name: A container keeps a write through a restart
         run: |
           docker run --detach --name kvd --env KVD_REQUIREPASS=check --publish 127.0.0.1:6379:6379 kvd
@@ -83,7 +86,7 @@ jobs:
           timeout 60 bash -c 'until redis-cli SET a 42 | grep -qx OK; do sleep 1; done'
           docker restart kvd
           timeout 60 bash -c 'until redis-cli GET a | grep -qx 42; do sleep 1; done'
-      - run: docker build -f deploy/docker/Dockerfile --target redis -t kvd:redis .
+      - run: docker build -f deploy/docker/Dockerfile --build-arg PGO=yes --target redis -t kvd:redis .
       - name: The second image takes over the volume of Redis's
         run: |
           docker run --detach --name old --volume redis:/data redis:7 --appendonly yes

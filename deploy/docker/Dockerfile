@@ -6,7 +6,15 @@
 FROM rust:1.100.1-bookworm AS build
 WORKDIR /src
 COPY . .
-RUN packaging/build --no-deb --out /dist \
+# With `--build-arg PGO=yes`, kvd is built twice and optimised with a profile.
+ARG PGO=no
+RUN if [ "$PGO" = yes ]; then \
+        apt-get update \
+        && apt-get install --yes --no-install-recommends redis-tools \
+        && rustup component add llvm-tools \
+        && set -- --pgo; \
+    fi \
+    && packaging/build "$@" --no-deb --out /dist \
     && mkdir /stage \
     && tar -xzf /dist/kvd-*.tar.gz --strip-components 1 -C /stage \
     && rm -r /stage/share/man
