@@ -28,7 +28,7 @@ install_test_programs() {
     local pairs=(
         make:make shellcheck:shellcheck redis-server:redis-server redis-benchmark:redis-tools
         sidekiq:ruby-sidekiq rubocop:rubocop luacheck:lua-check
-        chromium:chromium openssl:openssl prometheus:prometheus ip:iproute2
+        chromium:chromium openssl:openssl prometheus:prometheus ip:iproute2 strace:strace
         /usr/include/fuse3/fuse.h:libfuse3-dev mkfs.ext4:e2fsprogs
     )
     python3 -c 'import ensurepip, venv' 2>/dev/null || pairs+=(:python3-venv)

@@ -103,6 +103,10 @@ mod points {
         "unheld_barrier",
         // Scripts take effect although an entry that they were computed on did not.
         "stale_scripts",
+        // A write that changes nothing is answered without a round.
+        "skipped_round",
+        // Its round may be confirmed by the next leader.
+        "next_leaders_round",
         // A blocking pop stays in the queue after its client has left.
         "kept_pop",
         // A write does not wait for the earlier writes of closed connections.

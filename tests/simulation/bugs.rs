@@ -43,7 +43,7 @@ pub(crate) enum Rarity {
 }
 
 /// Every bug, by name.
-pub(crate) const ALL: [(&str, Plant, Rarity); 32] = [
+pub(crate) const ALL: [(&str, Plant, Rarity); 34] = [
     ("early-sync", Plant::EarlySync, Rarity::Common),
     ("early-vote", Plant::EarlyVote, Rarity::Common),
     ("forgotten-vote", Plant::ForgottenVote, Rarity::Common),
@@ -66,6 +66,16 @@ pub(crate) const ALL: [(&str, Plant, Rarity); 32] = [
     (
         "stale-scripts",
         Plant::Within("stale_scripts"),
+        Rarity::Common,
+    ),
+    (
+        "skipped-round",
+        Plant::Within("skipped_round"),
+        Rarity::Common,
+    ),
+    (
+        "next-leaders-round",
+        Plant::Within("next_leaders_round"),
         Rarity::Common,
     ),
     (
@@ -153,6 +163,7 @@ impl Plant {
             Plant::Within("stale_scripts") => Scenario::Scripts,
             Plant::Within("served_undecided" | "written_frozen") => Scenario::ShardHistories,
             Plant::Within("kept_pop" | "passed_write" | "paused_write") => Scenario::Impatient,
+            Plant::Within("skipped_round" | "next_leaders_round") => Scenario::Unchanged,
             Plant::Within("kept_backlog") => Scenario::Overload,
             Plant::Within("ended_hang") => Scenario::Liveness,
             Plant::InLease(_) | Plant::StoppedClock => Scenario::Leases,

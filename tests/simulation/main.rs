@@ -18,6 +18,7 @@
 //! cargo test ... -- --seed 42 --timeouts                    one seed of distant and slow members
 //! cargo test ... -- --seed 42 --upkeep                      one seed of checkpoints and delays
 //! cargo test ... -- --seed 42 --leases                      one seed of leaders that lose a lease
+//! cargo test ... -- --seed 42 --unchanged                   one seed of writes that change nothing
 //! ```
 //!
 //! With `--long` or `KVD_SEEDS` it also checks that it detects the injected [`bugs`].
@@ -48,6 +49,7 @@ mod run;
 mod scripts;
 mod shards;
 mod timeouts;
+mod unchanged;
 mod upkeep;
 mod world;
 
@@ -84,7 +86,7 @@ const IMPATIENT_EVERY: u64 = 6;
 /// One seed in this many also overloads the cluster, and checks its timeouts and its upkeep.
 const RULES_OF_TIME_EVERY: u64 = 6;
 
-/// One seed in this many also deposes leaders that hold a lease.
+/// One seed in this many also deposes leaders that hold a lease, or that answer writes without a commit.
 const LEASES_EVERY: u64 = 3;
 
 /// Seeds of which one must show an injected bug.
@@ -286,7 +288,7 @@ fn all(part: Part) -> ExitCode {
 }
 
 /// The scenarios of a seed, and how often each runs: a second run checks determinism.
-fn scenarios(seed: u64, first: u64) -> [(Scenario, usize); 12] {
+fn scenarios(seed: u64, first: u64) -> [(Scenario, usize); 13] {
     let every = |seeds: u64| usize::from((seed - first).is_multiple_of(seeds));
     // Only even seeds run all workloads, and have five voters in the liveness scenario.
     let is_first_even = seed == first.next_multiple_of(2);
@@ -309,6 +311,7 @@ fn scenarios(seed: u64, first: u64) -> [(Scenario, usize); 12] {
         (Scenario::Timeouts, every(RULES_OF_TIME_EVERY)),
         (Scenario::Upkeep, every(RULES_OF_TIME_EVERY)),
         (Scenario::Leases, every(LEASES_EVERY)),
+        (Scenario::Unchanged, every(LEASES_EVERY)),
         (Scenario::Pipelines, every(PIPELINES_EVERY)),
         (Scenario::Scripts, every(SCRIPTS_EVERY)),
         (Scenario::RandomFaults, 1 + usize::from(is_first_even)),

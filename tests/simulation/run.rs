@@ -18,7 +18,9 @@ use crate::collections::Collections;
 use crate::net::{MONITOR, Wires};
 use crate::pipelines::PipelineLoad;
 use crate::world::{HAS_LEASES, MEMBERS, World, client_addr, has_leases, name, raft_addr, say};
-use crate::{degraded, impatient, leases, liveness, overload, scripts, shards, timeouts, upkeep};
+use crate::{
+    degraded, impatient, leases, liveness, overload, scripts, shards, timeouts, unchanged, upkeep,
+};
 
 const CLIENTS: usize = 4;
 
@@ -341,11 +343,14 @@ pub(crate) enum Scenario {
     Upkeep,
     /// See [`leases`].
     Leases,
+    /// See [`unchanged`].
+    Unchanged,
 }
 
 impl Scenario {
     /// Each with its command-line option, except the default.
-    pub(crate) const OPTIONS: [(Scenario, &str); 12] = [
+    pub(crate) const OPTIONS: [(Scenario, &str); 13] = [
+        (Scenario::Unchanged, "--unchanged"),
         (Scenario::Leases, "--leases"),
         (Scenario::Overload, "--overload"),
         (Scenario::Timeouts, "--timeouts"),
@@ -398,6 +403,7 @@ pub(crate) fn run(seed: u64, scenario: Scenario) -> Result<String, String> {
         Scenario::Overload => runtime.block_on(overload::run(seed)),
         Scenario::Timeouts => runtime.block_on(timeouts::run(seed)),
         Scenario::Leases => runtime.block_on(leases::run(seed)),
+        Scenario::Unchanged => runtime.block_on(unchanged::run(seed)),
         Scenario::Liveness => runtime.block_on(liveness::run(seed)),
         Scenario::Scripts => runtime.block_on(scripts::run(seed, discards)),
         Scenario::Shards => runtime.block_on(shards::run(seed, shards::Plan::Faults)),

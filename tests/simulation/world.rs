@@ -93,6 +93,8 @@ pub(crate) struct World {
     pub(crate) write_timeout: Duration,
     /// The members whose election timeout is not the default.
     pub(crate) election_timeouts: BTreeMap<usize, Duration>,
+    /// For all members, in place of the one that suits their election timeouts.
+    pub(crate) heartbeat_interval: Option<Duration>,
     /// The member that was last reconnected or resumed. It may still believe that it leads.
     pub(crate) back: watch::Sender<usize>,
     _temp: tempfile::TempDir,
@@ -196,6 +198,7 @@ impl World {
             maxmemory: 1,
             write_timeout: Duration::from_secs(5),
             election_timeouts: BTreeMap::new(),
+            heartbeat_interval: None,
             back: watch::Sender::new(0),
             _temp: temp,
         }
@@ -257,6 +260,9 @@ impl World {
             let factor = election_timeout.div_duration_f64(settings.election_timeout);
             settings.heartbeat_interval = settings.heartbeat_interval.mul_f64(factor);
             settings.election_timeout = *election_timeout;
+        }
+        if let Some(interval) = self.heartbeat_interval {
+            settings.heartbeat_interval = interval;
         }
         let components = Components {
             dir,
@@ -489,6 +495,13 @@ impl World {
         let info = self.node(n).map(Node::raft_info).unwrap_or_default();
         info.iter()
             .any(|(name, value)| name == field && value == "1")
+    }
+
+    /// A numeric field of member `n`'s `INFO raft`; 0 while it is down.
+    pub(crate) fn count(&self, n: usize, field: &str) -> u64 {
+        let info = self.node(n).map(Node::raft_info).unwrap_or_default();
+        let found = info.into_iter().find(|(name, _)| name == field);
+        found.map_or(0, |(_, value)| value.parse().expect("a count"))
     }
 
     /// How often a member's log has been truncated.

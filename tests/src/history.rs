@@ -23,6 +23,8 @@ pub enum Op {
     Set(String),
     /// Sets the value and returns the previous one.
     Swap(String),
+    /// Returns the value, and sets it if there is none. It usually changes nothing.
+    SetIfAbsent(String),
     /// Increments the value and returns the result.
     Incr,
     /// Appends text and returns the new length.
@@ -49,6 +51,7 @@ impl Op {
             Op::Get => vec!["GET", key],
             Op::Set(value) => vec!["SET", key, value],
             Op::Swap(value) => vec!["GETSET", key, value],
+            Op::SetIfAbsent(value) => vec!["SET", key, value, "NX", "GET"],
             Op::Incr => vec!["INCR", key],
             Op::Append(value) => vec!["APPEND", key, value],
             Op::Replace(_, value) => vec!["SET", key, value],
@@ -62,7 +65,8 @@ impl Op {
         match chance as u8 % 10 {
             0..=2 => (plain, Op::Set(value)),
             3 => (plain, Op::Swap(value)),
-            4..=6 => (plain, Op::Get),
+            4 | 5 => (plain, Op::Get),
+            6 => (plain, Op::SetIfAbsent(value)),
             7 | 8 => (counter, Op::Incr),
             _ => (counter, Op::Get),
         }
@@ -203,6 +207,7 @@ fn step(value: &Value, op: &Op) -> (Value, Value) {
         Op::Get => (value.clone(), value.clone()),
         Op::Set(new) => (Some(new.clone()), Some("OK".to_owned())),
         Op::Swap(new) => (Some(new.clone()), value.clone()),
+        Op::SetIfAbsent(new) => (value.clone().or(Some(new.clone())), value.clone()),
         Op::Incr => {
             let number = value.as_ref().and_then(|value| value.parse().ok());
             let sum = (number.unwrap_or(0_i64) + 1).to_string();
@@ -233,7 +238,7 @@ fn without_the_unseen(calls: &[Call]) -> Vec<Call> {
         _ => None,
     }));
     let counts = |call: &&Call| match &call.op {
-        Op::Set(value) | Op::Swap(value) | Op::Replace(_, value) => {
+        Op::Set(value) | Op::Swap(value) | Op::SetIfAbsent(value) | Op::Replace(_, value) => {
             call.ended.is_some() || seen.contains(value)
         }
         _ => call.ended.is_some(),
@@ -461,6 +466,15 @@ mod tests {
             began,
             ended: None,
         }
+    }
+
+    #[test]
+    fn a_write_that_changes_nothing_must_see_the_latest_value() {
+        let taken = |holder| call(Op::SetIfAbsent("z".to_owned()), 5, 6, holder);
+        let history = |last| [set("x", 1, 2), set("y", 3, 4), last];
+        assert_eq!(linearizable(&history(taken(Some("y")))), Ok(()));
+        assert!(linearizable(&history(taken(Some("x")))).is_err());
+        assert!(linearizable(&history(taken(None))).is_err());
     }
 
     #[test]

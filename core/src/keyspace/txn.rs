@@ -1,5 +1,6 @@
 //! Keyspace writes: a transaction over one batch of log entries.
 
+mod effects;
 mod expiry;
 mod import;
 mod indexes;
@@ -74,6 +75,8 @@ pub struct Txn<'a> {
     command_limit: CommandLimit,
     /// Keyspace events, by their Redis names; `None` while disabled.
     events: Option<Vec<Event>>,
+    /// It has an effect that its changes need not show, such as an event. A rollback keeps that.
+    must_be_logged: bool,
     /// Removals that are not in the history yet; `None` while no history is kept.
     removed: Option<Vec<(Db, Place)>>,
     /// See [`Finished::flushed`].
@@ -210,6 +213,7 @@ impl<'a> Txn<'a> {
             limits: Limits::default(),
             command_limit: CommandLimit::FIXED,
             events: None,
+            must_be_logged: false,
             removed: None,
             flushed: false,
             replica_ms: None,
@@ -257,6 +261,12 @@ impl<'a> Txn<'a> {
         self.lookups.misses += lookups.misses;
     }
 
+    /// What [`Self::take_lookups`] would return.
+    #[doc(hidden)]
+    pub fn lookups(&self) -> Lookups {
+        self.lookups
+    }
+
     /// The lookups of read commands since the last call, without those that were rolled back.
     #[doc(hidden)]
     pub fn take_lookups(&mut self) -> Lookups {
@@ -291,6 +301,8 @@ impl<'a> Txn<'a> {
 
     /// Records a keyspace event, by its Redis name.
     pub fn tell(&mut self, event: &'static str, key: &[u8]) {
+        // Another member may collect the event. Only the caller knows who hears a miss.
+        self.must_be_logged |= event != "keymiss";
         if let Some(events) = &mut self.events {
             events.push(Event {
                 db: self.db,

@@ -454,13 +454,15 @@ impl RequestParser {
 }
 
 /// The fast path for a canonical header such as `*3\r\n` at `at`: its number and the next offset.
+#[inline]
 fn header(buffer: &[u8], at: usize) -> Option<(i64, usize)> {
     let digits = buffer.get(at + 1..)?;
     let mut value = i64::from(digits.first()?.wrapping_sub(b'0'));
     if !(1..=9).contains(&value) {
         return None;
     }
-    for (index, &byte) in digits.iter().enumerate().take(12).skip(1) {
+    for index in 1..digits.len().min(12) {
+        let byte = digits[index];
         let digit = byte.wrapping_sub(b'0');
         if digit > 9 {
             let whole = byte == b'\r' && index + 1 < digits.len();

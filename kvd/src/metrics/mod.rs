@@ -10,6 +10,7 @@ pub(crate) mod timing;
 
 use std::collections::{BTreeMap, HashMap};
 use std::fmt::Write as _;
+use std::hash::{BuildHasherDefault, Hasher};
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Mutex, Weak};
@@ -39,6 +40,22 @@ struct CommandStat {
     failed: AtomicU64,
 }
 
+/// Hashes the names of commands. No client chooses the keys, so the hash needs no secret.
+#[derive(Default)]
+struct NameHasher(u64);
+
+impl Hasher for NameHasher {
+    fn write(&mut self, bytes: &[u8]) {
+        for byte in bytes {
+            self.0 = (self.0.rotate_left(5) ^ u64::from(*byte)).wrapping_mul(0x9e37_79b9_7f4a_7c15);
+        }
+    }
+
+    fn finish(&self) -> u64 {
+        self.0
+    }
+}
+
 /// Counters of one server.
 #[derive(Debug)]
 pub struct Metrics {
@@ -64,7 +81,7 @@ pub struct Metrics {
     error_total: AtomicU64,
     errors: Mutex<BTreeMap<String, u64>>,
     /// One entry per row of the table, so counting needs no lock.
-    per_command: HashMap<&'static str, CommandStat>,
+    per_command: HashMap<&'static str, CommandStat, BuildHasherDefault<NameHasher>>,
     window: Mutex<Window>,
     pub(crate) gauges: Mutex<status::Gauges>,
     /// What the status says against this node's backups.
@@ -169,8 +186,12 @@ impl Metrics {
 
     /// Records keyspace hits and misses.
     pub fn looked_up(&self, lookups: Lookups) {
-        self.hits.fetch_add(lookups.hits, Relaxed);
-        self.misses.fetch_add(lookups.misses, Relaxed);
+        if lookups.hits > 0 {
+            self.hits.fetch_add(lookups.hits, Relaxed);
+        }
+        if lookups.misses > 0 {
+            self.misses.fetch_add(lookups.misses, Relaxed);
+        }
     }
 
     /// Records an error reply by its prefix.

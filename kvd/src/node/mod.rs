@@ -170,7 +170,10 @@ impl Node {
     /// As [`propose`](Self::propose), with the outcome as an enum.
     pub(crate) async fn submit(&self, group: Group) -> Result<AppliedBatch, Reply> {
         if !group.is_internal() {
-            self.serving()?.levels.check_commands(&group)?;
+            match &*self.lifecycle.borrow_services() {
+                Some(services) => services.levels.check_commands(&group)?,
+                None => return Err(self.lifecycle.no_member()),
+            }
             self.lifecycle.mark_used();
         }
         self.serving()?.proposer.propose(group).await
@@ -205,7 +208,10 @@ impl Node {
 
     /// As [`read`](Self::read), at any of the read levels.
     pub(crate) async fn read_at(&self, level: Consistency, after: u64) -> Result<Reading, Reply> {
-        self.serving()?.barrier.read(level, after).await
+        match &*self.lifecycle.borrow_services() {
+            Some(services) => services.barrier.read(level, after).await,
+            None => Err(self.lifecycle.no_member()),
+        }
     }
 
     /// Waits until a majority confirms a leader, or this node belongs to no cluster.
@@ -256,12 +262,13 @@ impl Node {
 
     /// Whether an I/O thread may read the engine now. It may always read the table.
     pub fn reads_are_fast(&self) -> bool {
-        self.lifecycle.core().is_some_and(|core| {
+        let are_fast = self.lifecycle.with_core(|core| {
             let store = core.machine.store();
             store.engine().caps().contains(Caps::FAST_READ)
                 && !core.machine.reads_may_wait()
                 && core.vitals.hang().is_none()
-        })
+        });
+        are_fast.unwrap_or(false)
     }
 
     /// Raft's runtime, if this node is the leader.
@@ -310,8 +317,8 @@ impl Node {
     /// The cluster's feature level, as far as this node has applied the log.
     pub(crate) fn feature_level(&self) -> u16 {
         self.lifecycle
-            .core()
-            .map_or(kvd_core::level::FIRST_LEVEL, |core| core.feature_level())
+            .with_core(|core| core.feature_level())
+            .unwrap_or(kvd_core::level::FIRST_LEVEL)
     }
 
     /// The members that the leader cannot reach; `None` if it does not answer.

@@ -175,9 +175,9 @@ impl Services {
         let proposer = Arc::new(Proposer::new(
             core.clone(),
             time.clone(),
+            barrier.clone(),
             publisher.clone(),
             metrics.clone(),
-            admission.clone(),
             runner,
             origins,
         ));

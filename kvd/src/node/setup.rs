@@ -55,6 +55,9 @@ pub struct NodeMetrics {
     /// Those that were appended while another was not committed.
     pub(super) overlapped_entries: AtomicU64,
     pub(super) commands: AtomicU64,
+    /// The entries that were answered without an append, because they changed nothing.
+    pub(super) unchanged_entries: AtomicU64,
+    pub(super) unchanged_commands: AtomicU64,
     pub(super) leader_changes: AtomicU64,
     pub(super) clients: Arc<Metrics>,
 }
@@ -63,6 +66,12 @@ impl NodeMetrics {
     pub(super) fn entry(&self, commands: u64) {
         self.entries.fetch_add(1, Ordering::Relaxed);
         self.commands.fetch_add(commands, Ordering::Relaxed);
+    }
+
+    pub(super) fn unchanged_entry(&self, commands: u64) {
+        self.unchanged_entries.fetch_add(1, Ordering::Relaxed);
+        self.unchanged_commands
+            .fetch_add(commands, Ordering::Relaxed);
     }
 }
 

@@ -25,6 +25,7 @@ use bytes::{Buf as _, Bytes};
 use kvd_core::command_limit::CommandLimit;
 use kvd_core::keyspace::{Db, Limits};
 pub use kvd_core::level::FEATURE_LEVEL;
+use smallvec::SmallVec;
 
 use super::codec::{Malformed, Reader};
 use super::steps::{Sender, StepMarks};
@@ -174,6 +175,7 @@ impl GroupBuilder {
     }
 }
 
+#[inline]
 fn put_bytes(out: &mut Vec<u8>, bytes: &[u8]) {
     let len = u32::try_from(bytes.len()).expect("limits keep arguments below 4 GiB");
     out.extend_from_slice(&len.to_le_bytes());
@@ -325,8 +327,9 @@ impl Group {
 
     /// Writes the batch as it is encoded in an entry.
     pub fn encode(&self, out: &mut Vec<u8>) {
-        out.reserve(self.bytes());
-        out.extend_from_slice(&((self.bytes() - 4) as u32).to_le_bytes());
+        let bytes = self.bytes();
+        out.reserve(bytes);
+        out.extend_from_slice(&((bytes - 4) as u32).to_le_bytes());
         let database = (self.db != Db::FIRST).then_some(self.db.number());
         out.push(
             self.flags
@@ -447,6 +450,9 @@ impl Group {
     }
 }
 
+/// The arguments of one command.
+pub(crate) type ArgList<'a> = SmallVec<&'a [u8], 8>;
+
 /// Reads the commands of a batch one after another.
 #[derive(Clone)]
 pub struct Commands<'a> {
@@ -476,6 +482,17 @@ impl<'a> Commands<'a> {
     /// The bytes are damaged.
     pub fn next_into(&mut self, args: &mut Vec<&'a [u8]>) -> Result<bool, Malformed> {
         args.clear();
+        self.visit_next(|arg| args.push(arg))
+    }
+
+    /// As [`Self::next_into`], without an allocation for most commands.
+    pub(crate) fn next_args(&mut self, args: &mut ArgList<'a>) -> Result<bool, Malformed> {
+        args.clear();
+        self.visit_next(|arg| args.push(arg))
+    }
+
+    #[inline]
+    fn visit_next(&mut self, mut visit: impl FnMut(&'a [u8])) -> Result<bool, Malformed> {
         if self.left == 0 {
             return if self.rest.is_empty() {
                 Ok(false)
@@ -486,17 +503,20 @@ impl<'a> Commands<'a> {
         self.left -= 1;
         let count = split_len(&mut self.rest)?;
         for _ in 0..count {
-            args.push(split_bytes(&mut self.rest)?);
+            visit(split_bytes(&mut self.rest)?);
         }
         Ok(true)
     }
 }
 
+#[inline]
 fn split_len(rest: &mut &[u8]) -> Result<usize, Malformed> {
-    let len = rest.try_get_u32_le().map_err(|_| Malformed("command"))?;
-    Ok(len as usize)
+    let (len, tail) = rest.split_first_chunk().ok_or(Malformed("command"))?;
+    *rest = tail;
+    Ok(u32::from_le_bytes(*len) as usize)
 }
 
+#[inline]
 fn split_bytes<'a>(rest: &mut &'a [u8]) -> Result<&'a [u8], Malformed> {
     let len = split_len(rest)?;
     rest.split_off(..len).ok_or(Malformed("command"))

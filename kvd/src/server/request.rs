@@ -67,17 +67,25 @@ impl Args {
 
     #[inline]
     pub(super) fn slices(&self) -> SmallVec<&[u8], FEW> {
-        if self.len() > FEW {
-            return self.iter().collect();
+        let ranges = &self.ranges[..];
+        if ranges.len() > FEW {
+            return self.many_slices();
         }
         // Every request comes here, and `collect` is slow for a few items.
         let mut few: [&[u8]; FEW] = Default::default();
-        for (place, arg) in few.iter_mut().zip(self.iter()) {
-            *place = arg;
+        let bytes = &self.bytes[..];
+        for (place, range) in few.iter_mut().zip(ranges) {
+            *place = &bytes[range.start as usize..range.end as usize];
         }
         let mut slices = SmallVec::from(few);
-        slices.truncate(self.len());
+        slices.truncate(ranges.len());
         slices
+    }
+
+    /// Kept apart, so that [`Self::slices`] is small enough to be inlined.
+    #[inline(never)]
+    fn many_slices(&self) -> SmallVec<&[u8], FEW> {
+        self.iter().collect()
     }
 
     pub(super) fn iter(&self) -> impl Iterator<Item = &[u8]> {

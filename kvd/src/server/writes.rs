@@ -177,14 +177,17 @@ impl Writer {
     async fn submit(
         &self,
         session: &Session,
-        group: Group,
+        mut group: Group,
         division: Division,
         remainder: Remainder,
     ) -> Proposed {
-        let mut group = match self.admit(session, group, division, remainder).await {
-            ControlFlow::Continue(group) => group,
-            ControlFlow::Break(proposed) => return proposed,
-        };
+        // Boxed, because it would enlarge the future of every write.
+        if self.departed.any() || group.is_attempt {
+            group = match Box::pin(self.admit(session, group, division, remainder)).await {
+                ControlFlow::Continue(group) => group,
+                ControlFlow::Break(proposed) => return proposed,
+            };
+        }
         if let Some(steps) = &group.steps
             && adds_reply(&group)
         {
@@ -218,12 +221,16 @@ impl Writer {
                 remainder,
                 arrival: session.arrival.ticket(),
             };
-            match Box::pin(self.departed.wait_for_turn(&session.entry, submission)).await {
+            match self
+                .departed
+                .wait_for_turn(&session.entry, submission)
+                .await
+            {
                 Turn::Propose(same) => group = *same,
                 Turn::Ended(proposed) => return ControlFlow::Break(proposed),
             }
         }
-        if group.is_attempt && !Box::pin(self.host.confirm_majority()).await {
+        if group.is_attempt && !self.host.confirm_majority().await {
             return ControlFlow::Break(Proposed::Failed(outcome::cluster_down().into()));
         }
         ControlFlow::Continue(group)

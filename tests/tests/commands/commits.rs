@@ -7,7 +7,7 @@ use super::blocking::{blocked, until_blocked};
 use crate::dialogue::Dialogue as _;
 
 /// Runs `test` with the leader, and with each kind of node as the clients' own.
-fn on_leader_and_follower(flags: &[&str], test: impl Fn(&Node, &Node)) {
+pub(super) fn on_leader_and_follower(flags: &[&str], test: impl Fn(&Node, &Node)) {
     let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
     let nodes = cluster_with(temp.path(), &["redb", "sled"], flags);
@@ -21,12 +21,16 @@ fn on_leader_and_follower(flags: &[&str], test: impl Fn(&Node, &Node)) {
     kvd_tests::assert_equal_replicas(&nodes);
 }
 
-/// The entries and the commands that `action` takes.
+/// The entries and the commands that `action` takes, including those that change nothing.
 fn logged_by(leader: &Node, action: impl FnOnce()) -> [u64; 2] {
-    let fields = ["raft_proposed_entries", "raft_proposed_commands"];
-    let before = fields.map(|field| leader.info_number(field));
+    let count = |what| {
+        leader.info_number(&format!("raft_proposed_{what}"))
+            + leader.info_number(&format!("raft_unchanged_{what}"))
+    };
+    let before = ["entries", "commands"].map(count);
     action();
-    [0, 1].map(|n| leader.info_number(fields[n]) - before[n])
+    let after = ["entries", "commands"].map(count);
+    [0, 1].map(|n| after[n] - before[n])
 }
 
 fn entries_of(leader: &Node, action: impl FnOnce()) -> u64 {

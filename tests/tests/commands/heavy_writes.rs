@@ -169,7 +169,8 @@ fn deferred_attempts_serve_each_blocked_client_once_and_in_order() {
         );
     }
     pusher.asks("LLEN from; LLEN to", &format!("0; {CLIENTS}"));
-    assert!(node.info_number("raft_applied_index") >= before + CLIENTS / 2);
+    // RENAME has an entry, and no other has room for more than three of these moves.
+    assert!(node.info_number("raft_applied_index") > before + CLIENTS / 3);
 }
 
 #[test]

@@ -15,6 +15,7 @@ use kvd_tests::{
 use super::delays::{HANG, delay, delayable, release};
 use super::disks::{await_status, succeed};
 use crate::cluster::hazards::proxied::Wired;
+use crate::dialogue::Dialogue as _;
 
 /// Three members behind proxies, of which node0 leads.
 fn wired(root: &Path) -> Wired {
@@ -98,12 +99,12 @@ fn with_small_members(root: &Path, small: &[usize]) -> (Vec<Node>, Vec<u16>) {
     (nodes, ports)
 }
 
-/// A write whose apply reads one page of the cold value, and changes nothing. No cache holds all pages.
+/// A write whose apply reads one page of the cold value, and changes little. No cache holds all pages.
 fn cold_write(client: &mut Client, number: usize) {
     let bit = number % 24 * (128 << 10) * 8;
-    assert_eq!(
-        client.run(&format!("BITFIELD cold GET u1 {bit}")),
-        Reply::Array(vec![Reply::Int(0)])
+    client.asks(
+        &format!("MULTI; BITFIELD cold GET u1 {bit}; SET touched 1; EXEC"),
+        "OK; QUEUED; QUEUED; [[0] OK]",
     );
 }
 

@@ -169,11 +169,17 @@ pub fn find(name: &[u8]) -> Option<&'static Spec> {
             return None;
         }
         let spec = &TABLE[usize::from(row)];
-        if spec.name.as_bytes().eq_ignore_ascii_case(name) {
+        if is_named(spec, name) {
             return Some(spec);
         }
         bucket = (bucket + 1) % BUCKETS;
     }
+}
+
+/// A row's name is in lower case. For so few bytes, this loop is quicker than `eq_ignore_ascii_case`.
+fn is_named(spec: &Spec, name: &[u8]) -> bool {
+    let mut pairs = spec.name.bytes().zip(name);
+    spec.name.len() == name.len() && pairs.all(|(own, byte)| own == byte.to_ascii_lowercase())
 }
 
 /// Finds a subcommand's row by its short name, ignoring case.

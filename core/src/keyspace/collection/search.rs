@@ -53,21 +53,36 @@ pub(super) struct Probe<'k> {
     key: &'k [u8],
     /// Its first bytes, padded with zeros. Hashes, scores and ids differ within them.
     head: u128,
+    /// The bytes after those. Members with equal scores usually differ within them.
+    second_head: u128,
 }
 
 impl<'k> Probe<'k> {
     #[inline(always)]
     pub(super) fn new(key: &'k [u8]) -> Self {
-        let head = key.first_chunk().copied().unwrap_or_else(|| {
-            let mut head = [0; HEAD_BYTES];
-            head[..key.len()].copy_from_slice(key);
-            head
-        });
         Probe {
             key,
-            head: u128::from_be_bytes(head),
+            head: padded_head(key),
+            second_head: key.get(HEAD_BYTES..).map_or(0, padded_head),
         }
     }
+}
+
+#[inline(always)]
+fn padded_head(key: &[u8]) -> u128 {
+    let head = key.first_chunk().copied().unwrap_or_else(|| {
+        let mut head = [0; HEAD_BYTES];
+        head[..key.len()].copy_from_slice(key);
+        head
+    });
+    u128::from_be_bytes(head)
+}
+
+/// The head of the `len` bytes at `start`. `None` near the end of the page.
+#[inline(always)]
+fn head_at(page: &[u8], start: usize, len: usize) -> Option<u128> {
+    let bytes = page.get(start..)?.first_chunk()?;
+    Some(u128::from_be_bytes(*bytes) & HEAD_MASKS[len.min(HEAD_BYTES)])
 }
 
 impl Pager<'_> {
@@ -80,11 +95,15 @@ impl Pager<'_> {
         probe: Probe<'_>,
     ) -> Result<(Ordering, usize), Failure> {
         if let Some((key, end)) = page::short_cell(page, start) {
-            if let Some(bytes) = page[start + 1..].first_chunk() {
-                let head = u128::from_be_bytes(*bytes) & HEAD_MASKS[key.len().min(HEAD_BYTES)];
-                if head < probe.head {
-                    return Ok((Ordering::Less, end));
-                }
+            let is_second_less = || {
+                let len = key.len().saturating_sub(HEAD_BYTES);
+                head_at(page, start + 1 + HEAD_BYTES, len)
+                    .is_some_and(|head| head < probe.second_head)
+            };
+            if let Some(head) = head_at(page, start + 1, key.len())
+                && (head < probe.head || head == probe.head && is_second_less())
+            {
+                return Ok((Ordering::Less, end));
             }
             return Ok((key.cmp(probe.key), end));
         }

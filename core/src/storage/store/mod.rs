@@ -5,6 +5,7 @@
 //! may be the same.
 
 mod apply;
+mod brief_read;
 mod fetch;
 mod flush;
 mod lazy_view;

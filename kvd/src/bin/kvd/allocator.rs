@@ -3,6 +3,9 @@
 //! Values and cache pages are allocated and freed on different threads, which fragments glibc's
 //! heaps and is slower there. The workspace's `Cargo.toml` explains the page size on arm64.
 
+#[cfg(feature = "failpoints")]
+pub(crate) mod counting;
+
 use std::ffi::CStr;
 use std::ptr;
 use std::sync::LazyLock;
@@ -10,10 +13,10 @@ use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::Relaxed;
 
 use kvd_core::allowance::Heap;
-use tikv_jemallocator::Jemalloc;
 
+#[cfg(not(feature = "failpoints"))]
 #[global_allocator]
-static ALLOCATOR: Jemalloc = Jemalloc;
+static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
 /// A background thread returns free pages to the system within a second, even when the node is
 /// idle. Two arenas replace four per core: few threads allocate at once, and each arena retains

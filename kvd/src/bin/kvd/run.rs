@@ -56,6 +56,8 @@ pub(crate) fn run(node_config: NodeConfig) -> Result<(), Failed> {
     let served = serve(node_config, secrets, io_runtime.handle(), raft_runtime);
     // Everything is closed, so reads that are still running can be abandoned.
     io_runtime.shutdown_background();
+    #[cfg(feature = "failpoints")]
+    allocator::counting::report();
     served
 }
 

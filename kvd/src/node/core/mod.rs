@@ -72,6 +72,15 @@ pub(super) enum Leadership {
     Nobody,
 }
 
+/// A leader that is the only voter.
+pub(super) struct SoleVoter {
+    pub(super) term: u64,
+    /// See [`Core::has_peers`].
+    pub(super) has_peers: bool,
+    /// See [`Core::changed_at`].
+    pub(super) changed_at: u64,
+}
+
 /// Why a request to another node got no response.
 #[derive(Debug)]
 pub(super) enum AskError {
@@ -128,13 +137,24 @@ impl Core {
     /// two membership changes, so they lag by at most one. That is safe: a change adds one voter,
     /// and a majority of two voters includes this node.
     pub(super) fn alone(&self) -> Option<u64> {
+        self.sole_voter().map(|sole| sole.term)
+    }
+
+    /// As [`Self::alone`], with the membership of the same moment.
+    pub(super) fn sole_voter(&self) -> Option<SoleVoter> {
         let raft_state = self.raft_state.borrow_watched();
         let leads =
             raft_state.state == ServerState::Leader && raft_state.current_leader == Some(self.id);
-        let configs = raft_state.membership_config.membership().get_joint_config();
-        let [voters] = &configs[..] else { return None };
+        let stored = &raft_state.membership_config;
+        let [voters] = &stored.membership().get_joint_config()[..] else {
+            return None;
+        };
         let alone = voters.len() == 1 && voters.contains(&self.id);
-        (leads && alone).then_some(raft_state.vote.leader_id.term)
+        (leads && alone).then(|| SoleVoter {
+            term: raft_state.vote.leader_id.term,
+            has_peers: stored.nodes().any(|(id, _)| *id != self.id),
+            changed_at: stored.log_id().as_ref().map_or(0, |id| id.index),
+        })
     }
 
     /// Whether there are other members.

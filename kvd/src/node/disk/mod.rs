@@ -147,6 +147,12 @@ impl DiskGuard {
         verdict
     }
 
+    /// Takes back the admission of bytes that have not entered the log, so that no checkpoint would.
+    pub(in crate::node) fn refund(&self, bytes: usize) {
+        let mut budget = self.budget.locked();
+        budget.admitted = budget.admitted.saturating_sub(bytes as u64);
+    }
+
     /// Admits the effects of a script. It has run, so it borrows from the floor instead of waiting.
     pub(in crate::node) fn spend_on_script(&self, bytes: usize) -> bool {
         let mut budget = self.lock();

@@ -85,7 +85,7 @@ impl Lifecycle {
             return keeps();
         }
         drop(core);
-        let running = self.running_mut().take();
+        let running = self.replace_running(None);
         let Some(running) = running else {
             return keeps();
         };
@@ -97,7 +97,7 @@ impl Lifecycle {
         }
         self.slot
             .set(Some(Arc::new(running.services.core.raft.clone())));
-        *self.running_mut() = Some(running);
+        self.replace_running(Some(running));
         keeps()
     }
 
@@ -123,7 +123,7 @@ impl Lifecycle {
 
     /// Takes this node out of service until its next start. Returns whether it was in service.
     pub(super) async fn withdraw(&self) -> bool {
-        let running = self.running_mut().take();
+        let running = self.replace_running(None);
         let Some(running) = running else { return false };
         self.slot.set(None);
         // No further invalidations will be sent.

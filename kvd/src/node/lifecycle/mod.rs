@@ -7,10 +7,12 @@ mod opener;
 mod quarantine;
 mod startup;
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, RwLock, RwLockWriteGuard};
 
+use arc_swap::{ArcSwapOption, Guard};
 use kvd_core::crash_point;
+use kvd_core::lock::Locked as _;
 use kvd_core::resp::Reply;
 use tokio::sync::{Mutex, watch};
 
@@ -37,7 +39,9 @@ pub(super) struct Lifecycle {
     opener: Opener,
     quarantine: Quarantine,
     /// `None` while the node belongs to no cluster or is being adopted by one.
-    running: RwLock<Option<Running>>,
+    running: std::sync::Mutex<Option<Running>>,
+    /// The parts of `running`. Every request loads them, so that must write no shared memory.
+    services: ArcSwapOption<Services>,
     /// Gives the transport access to Raft.
     slot: transport::RaftSlot,
     /// A client's batch may have been proposed, so no other cluster may adopt the node.
@@ -67,7 +71,8 @@ impl Lifecycle {
                 auth: parts.auth,
                 fatal: parts.fatal,
             },
-            running: RwLock::new(None),
+            running: Default::default(),
+            services: ArcSwapOption::empty(),
             slot: transport::RaftSlot::default(),
             used: AtomicBool::new(false),
             changing: Mutex::new(()),
@@ -139,14 +144,14 @@ impl Lifecycle {
 
     /// Simulates a crash: drops everything without syncing, after the tasks have ended.
     pub(super) fn abandon(&self) {
-        drop(self.running_mut().take());
+        drop(self.replace_running(None));
         self.slot.set(None);
     }
 
     /// Makes everything durable, and stops Raft.
     pub(super) async fn stop(&self) {
         self.stopped.send_replace(true);
-        let running = self.running_mut().take();
+        let running = self.replace_running(None);
         self.resources.scripts.running.abort_all();
         if let Some(running) = running
             && let Err(error) = running.end().await
@@ -165,35 +170,47 @@ impl Lifecycle {
 
     /// `None` while the node belongs to no cluster.
     pub(super) fn services(&self) -> Option<Arc<Services>> {
-        let running = self.running.read().expect("no panic while held");
-        running.as_ref().map(|running| running.services.clone())
+        self.services.load_full()
     }
 
-    /// The same, with the error for a client.
+    /// As [`Self::services`], for a caller that usually ends without a wait.
+    pub(super) fn borrow_services(&self) -> Guard<Option<Arc<Services>>> {
+        self.services.load()
+    }
+
+    /// As [`Self::services`], with the error for a client.
     pub(super) fn serving(&self) -> Result<Arc<Services>, Reply> {
-        self.services().ok_or_else(|| {
-            if let Some(reason) = self.quarantine.reason() {
-                return Reply::error(format!("NOCLUSTER {reason}"));
-            }
-            match self.identity().stage {
-                Stage::Removed => outcome::removed(),
-                _ if self.stopped.current() => outcome::stopping(),
-                _ => outcome::no_cluster(),
-            }
-        })
+        self.services().ok_or_else(|| self.no_member())
+    }
+
+    /// The error for a client while there are no services.
+    pub(super) fn no_member(&self) -> Reply {
+        if let Some(reason) = self.quarantine.reason() {
+            return Reply::error(format!("NOCLUSTER {reason}"));
+        }
+        match self.identity().stage {
+            Stage::Removed => outcome::removed(),
+            _ if self.stopped.current() => outcome::stopping(),
+            _ => outcome::no_cluster(),
+        }
     }
 
     pub(super) fn core(&self) -> Option<Arc<Core>> {
-        let running = self.running.read().expect("no panic while held");
-        running
-            .as_ref()
-            .map(|running| running.services.core.clone())
+        self.with_core(Arc::clone)
+    }
+
+    /// Looks at the core, if there is one.
+    pub(super) fn with_core<T>(&self, look: impl FnOnce(&Arc<Core>) -> T) -> Option<T> {
+        let services = self.services.load();
+        services.as_ref().map(|services| look(&services.core))
     }
 
     /// Keeps other clusters from adopting the node. Call it before [`Self::serving`]: an adoption
     /// checks the flag after it has withdrawn the member.
     pub(super) fn mark_used(&self) {
-        self.used.store(true, Ordering::SeqCst);
+        if !self.used.load(Ordering::SeqCst) {
+            self.used.store(true, Ordering::SeqCst);
+        }
     }
 
     /// Passes the budgets to the state machine, if there is one.
@@ -222,8 +239,12 @@ impl Lifecycle {
         task.await.unwrap_or_else(|_| outcome::leadership_changed())
     }
 
-    fn running_mut(&self) -> RwLockWriteGuard<'_, Option<Running>> {
-        self.running.write().expect("no panic while held")
+    /// Returns the member that has been running.
+    fn replace_running(&self, next: Option<Running>) -> Option<Running> {
+        let mut running = self.running.locked();
+        let services = next.as_ref().map(|next| next.services.clone());
+        self.services.store(services);
+        std::mem::replace(&mut running, next)
     }
 
     fn gate(self: &Arc<Self>) -> Arc<PeerGate> {

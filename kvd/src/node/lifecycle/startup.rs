@@ -116,7 +116,7 @@ impl Lifecycle {
             self.slot.clone(),
         );
         let running = self.run(Arc::new(opened.await?), &identity).await?;
-        *self.running_mut() = Some(running);
+        self.replace_running(Some(running));
         self.impose_budgets();
         Ok(())
     }

@@ -28,7 +28,7 @@ use crate::node::read::Barrier;
 use crate::node::write::Proposer;
 use crate::raft::NodeId;
 use crate::raft::apply::entries::batch::logged_row;
-use crate::raft::entry::Group;
+use crate::raft::entry::{ArgList, Group};
 use crate::raft::steps::StepMarks;
 
 /// How often members are asked for their offers, while the level can still rise.
@@ -85,9 +85,10 @@ impl Levels {
         if group.is_divisible() {
             self.require_level("ft.create", DOCUMENTS_LEVEL)?;
         }
-        let (mut commands, mut args) = (group.commands(), Vec::new());
+        let mut commands = group.commands();
+        let mut args = ArgList::new();
         let mut checked_level = FIRST_LEVEL;
-        while let Ok(true) = commands.next_into(&mut args) {
+        while let Ok(true) = commands.next_args(&mut args) {
             let spec = logged_row(&args)?;
             let required = command::required_level(spec, &args);
             if required > checked_level {

@@ -181,22 +181,31 @@ impl Barrier {
             }
             sleep(RETRY_AFTER).await;
         }
-        if let Some(mut point) = self.point_alone().await {
-            if is_client && !self.core.has_peers() {
-                point.index = point.index.min(self.last_shared_index());
+        if let Some(sole) = self.core.sole_voter()
+            && let Some(time_ms) = self.time.leader_time(sole.term).await
+        {
+            let known_index = if is_client && !sole.has_peers {
+                self.last_shared_index(sole.changed_at)
+            } else {
+                u64::MAX
+            };
+            if self.core.machine.applied_index() < known_index {
+                let index = known_index.min(self.last_flushed_index());
+                let deadline = Instant::now() + self.core.settings.hold;
+                let applied = Box::pin(self.core.readable(index, deadline)).await;
+                applied.ok_or_else(|| self.core.busy_or(no_quorum))?;
             }
-            let deadline = Instant::now() + self.core.settings.hold;
-            let applied = self.core.readable(point.index, deadline).await;
-            applied.ok_or_else(|| self.core.busy_or(no_quorum))?;
             if accepts_lease {
                 self.lease_reads.fetch_add(1, Ordering::Relaxed);
             }
-            return self.reading(point.time_ms);
+            return self.reading(time_ms);
         }
         if accepts_lease && let Some(point) = self.point_under_lease() {
-            let deadline = Instant::now() + self.core.settings.hold;
-            let applied = self.core.readable(point.index, deadline).await;
-            applied.ok_or_else(|| self.core.behind_or(no_quorum))?;
+            if self.core.machine.applied_index() < point.index {
+                let deadline = Instant::now() + self.core.settings.hold;
+                let applied = Box::pin(self.core.readable(point.index, deadline)).await;
+                applied.ok_or_else(|| self.core.behind_or(no_quorum))?;
+            }
             self.lease_reads.fetch_add(1, Ordering::Relaxed);
             return self.reading(point.time_ms);
         }
@@ -339,6 +348,24 @@ impl Barrier {
         let Leadership::Mine { term } = self.core.leadership() else {
             return None;
         };
+        self.ask_majority(term, asker).await
+    }
+
+    /// Whether a round that begins now confirms this node as the leader of `term`. Unlike
+    /// [`Self::round`], it never succeeds through another leader, and it uses no lease.
+    pub(super) async fn confirms_term(&self, term: u64) -> bool {
+        if self.core.alone() == Some(term) {
+            return true;
+        }
+        let is_confirmed = self.ask_majority(term, None).await.is_some();
+        if is_confirmed {
+            self.core.log.standing().note_majority();
+        }
+        is_confirmed
+    }
+
+    /// The read point, unless a majority has voted in a term above `term`, which this node has led.
+    async fn ask_majority(&self, term: u64, asker: Option<(NodeId, u64)>) -> Option<ReadPoint> {
         // A new leader waits here until it has committed an entry of its own term.
         let time_ms = self.time.leader_time(term).await?;
         let standing = self.core.log.standing();
@@ -436,15 +463,19 @@ impl Barrier {
     async fn point_alone(&self) -> Option<ReadPoint> {
         let term = self.core.alone()?;
         let time_ms = self.time.leader_time(term).await?;
-        // Anything committed was flushed here before a client could know of it.
-        let index = self.core.log.flushed().saturating_sub(1);
+        let index = self.last_flushed_index();
         Some(ReadPoint { index, time_ms })
+    }
+
+    /// A sole voter has flushed an entry before a client can know of it.
+    fn last_flushed_index(&self) -> u64 {
+        self.core.log.flushed().saturating_sub(1)
     }
 
     /// For a sole member: the last entry that an earlier run or a removed member may have shown to a
     /// client. A later one becomes known only by this node's apply, so a read need not wait for it.
-    fn last_shared_index(&self) -> u64 {
-        match self.core.changed_at() {
+    fn last_shared_index(&self, changed_at: u64) -> u64 {
+        match changed_at {
             // The first membership, so no member has been removed.
             0 => self.inherited,
             changed_at => self

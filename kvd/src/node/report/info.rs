@@ -109,6 +109,10 @@ pub(in crate::node) fn raft_info(
         "raft_commands_per_entry".to_owned(),
         ratio(commands, entries),
     );
+    let unchanged = metrics.unchanged_entries.load(Ordering::Relaxed);
+    line("raft_unchanged_entries".to_owned(), unchanged.to_string());
+    let unchanged = metrics.unchanged_commands.load(Ordering::Relaxed);
+    line("raft_unchanged_commands".to_owned(), unchanged.to_string());
     lines
 }
 

@@ -2,8 +2,11 @@
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
+use bytes::Bytes;
 use kvd_core::planted;
+use kvd_core::pubsub::Message;
 use openraft::errors::ClientWriteError;
 use openraft::raft::ClientWriteResult;
 use openraft::vote::leader_id_std::CommittedLeaderId;
@@ -12,12 +15,15 @@ use tokio::time::Instant;
 use super::callers::Callers;
 use super::deadlines::InFlight;
 use super::flight::{FlightShare, FlightSlot};
+use super::heavy::LongEntry;
 use super::job::{Eligible, Job, refuse, reject};
-use super::pipeline::Predecessors;
+use super::pipeline::{Predecessors, Tip};
 use super::queue::JobQueue;
 use super::scripts::ScriptStage;
+use super::unchanged::UnchangedEntries;
 use super::withdrawal::ForwardedAttempts;
 use crate::access::Access;
+use crate::metrics::command_times::CommandTimes;
 use crate::node::core::Core;
 use crate::node::disk::SpaceVerdict;
 use crate::node::peer::publish::Publisher;
@@ -25,7 +31,9 @@ use crate::node::setup::NodeMetrics;
 use crate::node::time::Timekeeper;
 use crate::outcome;
 use crate::raft::apply::entries::batch::resets_time;
+use crate::raft::apply::entries::executor::UnchangedEntry;
 use crate::raft::apply::entries::outcome::EntryOutcome;
+use crate::raft::apply::scripts::precomputed::Computed;
 use crate::raft::entry::{EntryHeader, Group, Stamp};
 use crate::raft::large::{extra_commit_time, on_worker_if_large};
 use crate::raft::{Proposal, ReplySlot, TypeConfig, entry};
@@ -41,6 +49,7 @@ pub(super) struct Appender {
     pub(super) attempts: Arc<ForwardedAttempts>,
     pub(super) callers: Arc<Callers>,
     pub(super) in_flight: Arc<InFlight>,
+    pub(super) unchanged: Arc<UnchangedEntries>,
 }
 
 /// A permit to append one entry.
@@ -55,26 +64,69 @@ pub(super) struct AppendPermit {
     pub(super) predecessors: Option<Predecessors>,
 }
 
+/// An entry whose batches are encoded.
+struct BuiltEntry {
+    proposal: Bytes,
+    /// The size of its batches.
+    batch_bytes: usize,
+    /// `None` without scripts.
+    scripts: Option<Box<ScriptResults>>,
+}
+
+/// What the scripts of an entry have left besides its batches.
+struct ScriptResults {
+    /// The index at which the entry takes effect.
+    index: u64,
+    messages: Vec<Message>,
+    times: Vec<CommandTimes>,
+    computed: Option<Computed>,
+    took: Duration,
+}
+
+/// What the queued batches have become.
+enum Built {
+    Entry(BuiltEntry),
+    Unchanged(UnchangedEntry),
+}
+
 impl Appender {
-    /// Turns queued batches into an entry. `None` if nothing was appended.
+    /// Turns queued batches into an entry, or answers them as reads. `None` if neither has happened.
     pub(super) async fn append(
         self: &Arc<Self>,
         term: u64,
         mut permit: AppendPermit,
     ) -> Option<()> {
         let (jobs, scripted) = self.scripts.take_jobs(term, &mut permit).await;
-        let is_early = permit.uncommitted.is_none();
-        if is_early && !scripted {
+        if permit.uncommitted.is_none() && !scripted {
             self.queue.push_back_to_front(jobs);
             return None;
         }
-        let (stale, jobs): (Vec<_>, Vec<_>) = jobs
-            .into_iter()
-            .partition(|job| job.term.is_some_and(|expected| expected != term));
-        refuse(stale);
-        let resets = jobs.iter().any(|job| resets_time(&job.group));
-        let time_ms = if resets {
-            self.time.restart_time(term).await
+        let (header, mut jobs) = self.admit(term, jobs).await?;
+        let built = if scripted {
+            Box::pin(self.build_with_scripts(term, header, &mut jobs, &mut permit)).await?
+        } else {
+            self.build(header, &jobs, &permit).await
+        };
+        match built {
+            Built::Unchanged(entry) => self.unchanged.answer(term, jobs, entry, permit),
+            Built::Entry(entry) if self.attempts.end_withdrawals(&jobs) => {
+                self.propose(term, jobs, entry, permit).await;
+            }
+            Built::Entry(_) => {
+                // The next entry leaves the withdrawn pop out. Scripts may have seen its effect.
+                self.queue.push_back_to_front(jobs);
+                return None;
+            }
+        }
+        Some(())
+    }
+
+    /// Returns the header of the entry, and the batches that may be in it. `None` if there are none.
+    async fn admit(&self, term: u64, mut jobs: Vec<Job>) -> Option<(EntryHeader, Vec<Job>)> {
+        let is_stale = |job: &mut Job| job.term.is_some_and(|expected| expected != term);
+        refuse(jobs.extract_if(.., is_stale).collect());
+        let time_ms = if resets(&jobs) {
+            Box::pin(self.time.restart_time(term)).await
         } else {
             self.time.leader_time(term).await
         };
@@ -84,15 +136,15 @@ impl Appender {
         };
         // The leader has its time only after it has applied all earlier terms, so its users are current.
         let users = self.access.directory().users;
-        let (jobs, outdated): (Vec<_>, Vec<_>) = jobs
-            .into_iter()
-            .partition(|job| job.grants().all(|grant| users.has_grant(grant)));
-        reject(outdated, &outcome::user_changed());
-        let mut jobs = self.with_space(jobs);
+        let is_outdated = |job: &mut Job| !job.grants().all(|grant| users.has_grant(grant));
+        reject(
+            jobs.extract_if(.., is_outdated).collect(),
+            &outcome::user_changed(),
+        );
+        let jobs = self.with_space(jobs);
         if jobs.is_empty() {
             return None;
         }
-        let mut groups: Vec<Group> = jobs.iter().map(|job| job.group.clone()).collect();
         let raises = jobs.iter().filter_map(|job| job.raises);
         let stamp = Stamp {
             level: raises.fold(self.core.feature_level(), u16::max),
@@ -104,104 +156,107 @@ impl Appender {
             stamp,
             command_limit: self.core.admission.command_limit().at_level(stamp.level),
         };
-        let mut messages = Vec::new();
-        let mut rehearsal_times = None;
-        let mut result = None;
-        if scripted {
-            let (prepared, took) = self
-                .scripts
-                .prepare(term, header, &mut jobs, groups, &mut permit)
-                .await?;
-            groups = prepared.groups;
-            messages = prepared.messages;
-            rehearsal_times = Some(prepared.times);
-            if !(is_early && planted!("stale_scripts")) {
-                groups.push(prepared.guard);
-            }
-            result = prepared
-                .computed
-                .map(|computed| (computed, prepared.index, took));
+        Some((header, jobs))
+    }
+
+    async fn build(&self, header: EntryHeader, jobs: &[Job], permit: &AppendPermit) -> Built {
+        let entry = self.encode(header, groups_of(jobs)).await;
+        match self.unchanged.rehearse(jobs, &entry.proposal, permit).await {
+            Some(unchanged) => Built::Unchanged(unchanged),
+            None => Built::Entry(entry),
         }
+    }
+
+    /// Runs the scripts, and leaves in `jobs` the batches that are in the result.
+    async fn build_with_scripts(
+        &self,
+        term: u64,
+        header: EntryHeader,
+        jobs: &mut Vec<Job>,
+        permit: &mut AppendPermit,
+    ) -> Option<Built> {
+        let is_early = permit.uncommitted.is_none();
+        let groups = groups_of(jobs);
+        let (mut prepared, took) = self
+            .scripts
+            .prepare(term, header, jobs, groups, permit)
+            .await?;
+        let base_index = prepared.index - 1;
+        if !prepared.has_effect && self.unchanged.answerable_at(jobs, permit) == Some(base_index) {
+            let computed = prepared.computed.expect("the result is known");
+            let mut unchanged = UnchangedEntry::new(base_index, computed.outcome);
+            unchanged.times = prepared.times;
+            return Some(Built::Unchanged(unchanged));
+        }
+        if !(is_early && planted!("stale_scripts")) {
+            prepared.groups.push(prepared.guard);
+        }
+        let mut entry = self.encode(header, prepared.groups).await;
+        entry.scripts = Some(Box::new(ScriptResults {
+            index: prepared.index,
+            messages: prepared.messages,
+            times: prepared.times,
+            computed: prepared.computed,
+            took,
+        }));
+        Some(Built::Entry(entry))
+    }
+
+    async fn encode(&self, header: EntryHeader, mut groups: Vec<Group>) -> BuiltEntry {
         for steps in groups.iter_mut().filter_map(|group| group.steps.as_mut()) {
             steps.remove_users();
         }
-        let size = groups.iter().map(Group::bytes).sum();
+        let batch_bytes = groups.iter().map(Group::bytes).sum();
         let encode = move || entry::encode_with_header(header, &groups);
-        let bytes = on_worker_if_large(&*self.core.env.workers, size, encode).await;
-        if !self.attempts.end_withdrawals(&jobs) {
-            // The next entry leaves the withdrawn pop out. Scripts may have seen its effect.
-            self.queue.push_back_to_front(jobs);
-            return None;
+        BuiltEntry {
+            proposal: on_worker_if_large(&*self.core.env.workers, batch_bytes, encode).await,
+            batch_bytes,
+            scripts: None,
         }
+    }
+
+    /// Hands an entry to Raft, with the callback that answers its batches.
+    async fn propose(
+        self: &Arc<Self>,
+        term: u64,
+        jobs: Vec<Job>,
+        mut entry: BuiltEntry,
+        permit: AppendPermit,
+    ) {
         let commands: usize = jobs.iter().map(|job| job.group.len()).sum();
-        self.metrics.entry(commands as u64);
         let now = Instant::now();
-        if permit.eligible == Eligible::All {
-            self.core.machine.flusher().spend_delay(1, now);
-        }
-        let phases = self.core.log.phases();
-        if let Some(oldest) = jobs.iter().map(|job| job.ticket.arrived).min() {
-            phases.queue.note(now.saturating_duration_since(oldest));
-        }
-        let proposal = Proposal {
-            bytes,
-            since: Some(now),
-        };
-        let tip = result.map(|(computed, index, took)| {
-            self.core
-                .machine
-                .precomputed()
-                .add(proposal.bytes.clone(), computed);
-            let per_command = took / commands.max(1) as u32;
-            self.scripts.pipeline().advance(term, index, per_command)
-        });
-        let this = self.clone();
-        let entry = permit.entry;
-        let uncommitted = permit.uncommitted.expect("scripts wait for it");
-        if uncommitted.overlaps {
-            self.metrics
-                .overlapped_entries
-                .fetch_add(1, Ordering::Relaxed);
-        }
+        self.record(&jobs, commands, &permit, now);
+        let tip = self.keep_script_results(term, &mut entry, commands);
         let long = self.queue.begin_entry(&jobs);
         let unanswered = self
             .callers
             .begin_entry(jobs.len(), commands, self.queue.len());
-        let uncommitted = Arc::new(uncommitted);
+        let resets = resets(&jobs);
+        let unapplied = permit.entry;
+        let uncommitted = Arc::new(permit.uncommitted.expect("scripts wait for it"));
         let (_, earlier_bytes) = self.core.board.uncommitted().unwrap_or_default();
-        let deadline =
-            now + self.core.settings.write_timeout + extra_commit_time(earlier_bytes + size);
+        let extra_time = extra_commit_time(earlier_bytes + entry.batch_bytes);
+        let deadline = now + self.core.settings.write_timeout + extra_time;
         let appended = self.in_flight.add(jobs, &uncommitted, deadline);
         let held = (
-            self.core.board.begin_commit(proposal.bytes.len()),
+            self.core.board.begin_commit(entry.proposal.len()),
             uncommitted,
         );
-        let slot = ReplySlot::new(held, move |result: ClientWriteResult<TypeConfig>| {
-            drop((entry, unanswered));
-            let jobs = appended.take();
+        let scripts = entry.scripts.map(|run| (run.messages, run.times));
+        let this = self.clone();
+        let mut slot = ReplySlot::new(held, move |result: ClientWriteResult<TypeConfig>| {
+            drop((unapplied, unanswered));
             if resets && result.is_err() {
                 this.time.forget();
             }
-            match result.map(|done| (done.log_id.index, EntryOutcome::decode(done.data))) {
-                Ok((_, EntryOutcome::Void)) => this.queue.push_back_to_front(jobs),
-                Ok((index, EntryOutcome::Applied(batches))) => {
-                    this.publisher.publish_all(messages);
-                    let times = rehearsal_times
-                        .unwrap_or_else(|| this.core.machine.take_command_times(index));
-                    this.queue.settle_entry(index, jobs, batches, times, long);
-                }
-                Err(ClientWriteError::ForwardToLeader(_)) => this.queue.try_again(jobs),
-                Err(_) if planted!("sent_again") => this.queue.try_again(jobs),
-                // Dropping the jobs reports an unknown outcome.
-                Err(_) => drop(jobs),
-            }
+            this.settle(result, appended.take(), scripts, long);
         });
-        let slot = match tip {
-            Some(tip) => slot.notifying_commit(move |log_id| tip.committed_as(log_id)),
-            None => {
-                self.scripts.pipeline().reset();
-                slot
-            }
+        if let Some(tip) = tip {
+            slot = slot.notifying_commit(move |log_id| tip.committed_as(log_id));
+        }
+        let proposal = Proposal {
+            bytes: entry.proposal,
+            since: Some(now),
         };
         // An error means that Raft has stopped. The reply slot is then either dropped or called.
         drop(
@@ -212,12 +267,84 @@ impl Appender {
                 .responder(slot)
                 .await,
         );
-        Some(())
+    }
+
+    /// Counts an entry for the metrics and the throttle.
+    fn record(&self, jobs: &[Job], commands: usize, permit: &AppendPermit, now: Instant) {
+        self.metrics.entry(commands as u64);
+        if permit
+            .uncommitted
+            .as_ref()
+            .is_some_and(|slot| slot.overlaps)
+        {
+            self.metrics
+                .overlapped_entries
+                .fetch_add(1, Ordering::Relaxed);
+        }
+        self.core.machine.set_has_changed_nothing(false);
+        if permit.eligible == Eligible::All {
+            self.core.machine.flusher().spend_delay(1, now);
+        }
+        if let Some(oldest) = jobs.iter().map(|job| job.ticket.arrived).min() {
+            let phases = self.core.log.phases();
+            phases.queue.note(now.saturating_duration_since(oldest));
+        }
+    }
+
+    /// Gives apply and the next scripts the result of an entry, if its scripts have computed that.
+    fn keep_script_results(
+        &self,
+        term: u64,
+        entry: &mut BuiltEntry,
+        commands: usize,
+    ) -> Option<Arc<Tip>> {
+        let pipeline = self.scripts.pipeline();
+        if let Some(scripts) = &mut entry.scripts
+            && let Some(computed) = scripts.computed.take()
+        {
+            let precomputed = self.core.machine.precomputed();
+            precomputed.add(entry.proposal.clone(), computed);
+            let per_command = scripts.took / commands.max(1) as u32;
+            return Some(pipeline.advance(term, scripts.index, per_command));
+        }
+        pipeline.reset();
+        None
+    }
+
+    /// Answers or requeues the batches of an entry. `scripts` has their messages and times.
+    fn settle(
+        &self,
+        result: ClientWriteResult<TypeConfig>,
+        jobs: Vec<Job>,
+        scripts: Option<(Vec<Message>, Vec<CommandTimes>)>,
+        long: Option<LongEntry>,
+    ) {
+        match result.map(|done| (done.log_id.index, EntryOutcome::decode(done.data))) {
+            Ok((_, EntryOutcome::Void)) => self.queue.push_back_to_front(jobs),
+            Ok((index, EntryOutcome::Applied(batches))) => {
+                let times = match scripts {
+                    Some((messages, times)) => {
+                        self.publisher.publish_all(messages);
+                        times
+                    }
+                    None => self.core.machine.take_command_times(index),
+                };
+                self.queue.settle_entry(index, jobs, batches, times, long);
+            }
+            Err(ClientWriteError::ForwardToLeader(_)) => self.queue.try_again(jobs),
+            Err(_) if planted!("sent_again") => self.queue.try_again(jobs),
+            // Dropping the jobs reports an unknown outcome.
+            Err(_) => drop(jobs),
+        }
     }
 
     /// Returns the batches that the disk has room for. The others go back to the queue if the upkeep
     /// will make room, and are refused if they need more.
     fn with_space(&self, jobs: Vec<Job>) -> Vec<Job> {
+        let bytes = jobs.iter().map(|job| job.group.bytes()).sum();
+        if jobs.is_empty() || self.core.disk.admit(bytes) == SpaceVerdict::Fits {
+            return jobs;
+        }
         let mut admitted = Vec::with_capacity(jobs.len());
         let mut later = Vec::new();
         let mut refused = Vec::new();
@@ -240,4 +367,12 @@ impl Appender {
         reject(refused, &outcome::disk_full());
         admitted
     }
+}
+
+fn resets(jobs: &[Job]) -> bool {
+    jobs.iter().any(|job| resets_time(&job.group))
+}
+
+fn groups_of(jobs: &[Job]) -> Vec<Group> {
+    jobs.iter().map(|job| job.group.clone()).collect()
 }

@@ -110,6 +110,7 @@ impl Dispatcher {
         let queued = situation.queue.batches;
         situation.leader = Some(LeaderSituation {
             is_sole_voter: self.core.alone().is_some(),
+            has_changed_nothing: self.core.machine.has_changed_nothing(),
             eligible,
             callers: self.callers.recent(queued),
             linger,

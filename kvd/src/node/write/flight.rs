@@ -177,6 +177,13 @@ pub(super) struct FlightSlot {
     pub(super) overlaps: bool,
 }
 
+impl FlightSlot {
+    /// Whether its window has no other slot now.
+    pub(super) fn is_alone(&self) -> bool {
+        self.flight.windows.locked().of(self.stage).used_units == self.units
+    }
+}
+
 impl Drop for FlightSlot {
     fn drop(&mut self) {
         self.flight.windows.locked().of(self.stage).used_units -= self.units;

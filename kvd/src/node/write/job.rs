@@ -81,6 +81,8 @@ pub(super) struct Job {
     pub(super) blocks_follower: bool,
     /// The hold has been started again after a long wait on the leader.
     pub(super) is_renewed: bool,
+    /// It has changed nothing, but its round has failed. It is appended the next time.
+    pub(super) must_be_logged: bool,
     /// Set once the disk has lacked room for it.
     pub(super) room_wait: Option<Arc<RoomWait>>,
     pub(super) done: oneshot::Sender<Outcome>,
@@ -112,6 +114,7 @@ impl Job {
             shares_response: false,
             blocks_follower: false,
             is_renewed: false,
+            must_be_logged: false,
             room_wait: None,
             done,
         };

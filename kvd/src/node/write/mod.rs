@@ -1,9 +1,9 @@
 //! The proposer: gets a client's command batch into the log, from any node.
 //!
 //! ```text
-//! client --> queue --> dispatch --+--> append (with scripts) --> Raft    on the leader
-//!                         |       +--> forward --> the leader's queue    on a follower
-//!                      schedule
+//! client --> queue --> dispatch --+--> append (with scripts) --> Raft       on the leader
+//!                         |       |       +--> unchanged --> a read's round
+//!                      schedule   +--> forward --> the leader's queue       on a follower
 //! ```
 //!
 //! One queue holds the batches of all connections, and short ones pass long ones (see `queue`). One
@@ -32,6 +32,7 @@ mod queue;
 mod runner;
 mod schedule;
 mod scripts;
+mod unchanged;
 mod withdrawal;
 
 use std::sync::atomic::AtomicBool;
@@ -39,6 +40,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use futures_util::future::Either;
 use kvd_core::planted;
 use kvd_core::resp::Reply;
 use kvd_core::storage::Fetched;
@@ -59,13 +61,14 @@ use self::job::{Job, Outcome};
 use self::queue::JobQueue;
 pub(super) use self::runner::ScriptRunner;
 use self::scripts::ScriptStage;
+use self::unchanged::UnchangedEntries;
 use self::withdrawal::ForwardedAttempts;
 use super::core::{Core, Leadership};
 use super::messages::Response;
 use super::peer::publish::Publisher;
+use super::read::Barrier;
 use super::setup::NodeMetrics;
 use super::time::Timekeeper;
-use crate::admission::Admission;
 use crate::admission::limits::REVIEW_INTERVAL;
 use crate::raft::NodeId;
 use crate::raft::apply::entries::outcome::AppliedBatch;
@@ -103,13 +106,14 @@ impl Proposer {
     pub(super) fn new(
         core: Arc<Core>,
         time: Arc<Timekeeper>,
+        barrier: Arc<Barrier>,
         publisher: Arc<Publisher>,
         metrics: Arc<NodeMetrics>,
-        admission: Arc<Admission>,
         runner: ScriptRunner,
         origins: Arc<Origins>,
     ) -> Self {
         let access = runner.access().clone();
+        let admission = core.admission.clone();
         let distance = Arc::new(Distance::new(core.clone()));
         let flight = Arc::new(Flight::default());
         let callers = Arc::new(Callers::default());
@@ -140,6 +144,14 @@ impl Proposer {
             flight.clone(),
             in_flight.clone(),
         ));
+        let unchanged = Arc::new(UnchangedEntries::new(
+            core.clone(),
+            barrier,
+            metrics.clone(),
+            queue.clone(),
+            callers.clone(),
+            in_flight.clone(),
+        ));
         let appender = Arc::new(Appender {
             core: core.clone(),
             time,
@@ -151,6 +163,7 @@ impl Proposer {
             attempts: attempts.clone(),
             callers: callers.clone(),
             in_flight,
+            unchanged,
         });
         let dispatcher = Dispatcher {
             core: core.clone(),
@@ -176,14 +189,28 @@ impl Proposer {
         }
     }
 
-    /// Proposes a client's batch and waits for its outcome, for a bounded time.
-    pub(super) async fn propose(&self, group: Group) -> Result<AppliedBatch, Reply> {
-        let _fetched = self.fetch(std::slice::from_ref(&group)).await;
+    /// Proposes a client's batch. The future waits for its outcome, for a bounded time.
+    ///
+    /// It is no `async fn`, whose future would carry the batch and be copied for every write.
+    pub(super) fn propose(
+        &self,
+        group: Group,
+    ) -> impl Future<Output = Result<AppliedBatch, Reply>> {
+        if self.core.machine.fetcher().is_none() {
+            return Either::Left(self.wait_for(self.submit(group)));
+        }
+        Either::Right(Box::pin(async move {
+            let _fetched = self.fetch(std::slice::from_ref(&group)).await;
+            self.wait_for(self.submit(group)).await
+        }))
+    }
+
+    fn submit(&self, group: Group) -> oneshot::Receiver<Outcome> {
         let (job, outcome) = self.client_job(group);
         if let Some(job) = self.unless_sent_alone(job) {
             self.queue.push(job);
         }
-        self.wait_for(outcome).await
+        outcome
     }
 
     fn client_job(&self, group: Group) -> (Job, oneshot::Receiver<Outcome>) {

@@ -437,6 +437,7 @@ impl JobQueue {
             }
         }
         let mut selection = Selection::default();
+        selection.jobs.reserve(queue.len().min(ENTRY_COMMANDS_MAX));
         if self.is_turn_of_long(&queue) {
             let mut allowance = allowance();
             self.select(&mut selection, &mut queue.long, |job| allowance.admits(job));

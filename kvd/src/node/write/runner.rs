@@ -1,5 +1,6 @@
 //! Runs the scripts of the leader's next entry on a worker.
 
+use std::cell::Cell;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -56,10 +57,18 @@ impl ScriptRunner {
         let SizeLimit { bytes, setting } =
             self.core.settings.script_log_limit(header.command_limit);
         let run = move || {
+            let reserved_bytes = Cell::new(0);
+            let reserve = |bytes| {
+                let fits = disk.spend_on_script(bytes);
+                if fits {
+                    reserved_bytes.update(|sum| sum + bytes);
+                }
+                fits
+            };
             let allowance = Allowance {
                 bytes,
                 setting,
-                reserve: &|bytes| disk.spend_on_script(bytes),
+                reserve: &reserve,
                 cancelled: Some(&control.cancelled),
             };
             let rehearsal = Rehearsal {
@@ -81,7 +90,11 @@ impl ScriptRunner {
                 expiry_floor,
                 overlays: &overlays,
             };
-            rehearsal.prepare(&base, &groups)
+            let prepared = rehearsal.prepare(&base, &groups)?;
+            if !prepared.has_effect {
+                disk.refund(reserved_bytes.get());
+            }
+            Ok(prepared)
         };
         let prepared = env::blocking(&*self.core.env.workers, run).await?;
         Some((prepared, began.elapsed()))

@@ -9,6 +9,9 @@
 //!    round trip. Otherwise an entry lingers for the clients that have just been answered (see
 //!    `callers`).
 //!
+//! After an entry that has changed nothing, rule 2 also waits until the committed entries are applied.
+//! Otherwise a busy log would keep all further such entries from being reads (see `unchanged`).
+//!
 //! Scripts may start while rule 2 holds their entry back (see `pipeline`).
 
 use std::time::Duration;
@@ -28,6 +31,9 @@ const CALLERS_MIN: usize = 4;
 
 /// This many connections can send again in less than a slow commit.
 const FEW_BATCHES_MAX: usize = 16;
+
+/// On a sole voter, this many commands cost about twice as much as their entry and its sync.
+const LARGE_ENTRY_COMMANDS: usize = 128;
 
 /// A linger ends once this share of the expected batches is queued.
 const ENOUGH_PERCENT: usize = 80;
@@ -53,6 +59,7 @@ pub(super) struct Situation {
 #[derive(Debug, Clone, Copy)]
 pub(super) struct LeaderSituation {
     pub(super) is_sole_voter: bool,
+    pub(super) has_changed_nothing: bool,
     pub(super) eligible: Eligible,
     pub(super) callers: RecentCallers,
     /// The linger of the previous decision.
@@ -146,6 +153,10 @@ pub(super) fn decide(situation: &Situation) -> Decision {
     if leader.is_some() && !windows.unapplied.has_room(share) {
         return Decision::Wait(WaitFor::FreedSlot);
     }
+    let awaits_apply = windows.uncommitted.is_empty() && !windows.unapplied.is_empty();
+    if awaits_apply && leader.is_some_and(|leader| leader.has_changed_nothing) {
+        return Decision::Wait(WaitFor::FreedSlot);
+    }
     if !window.has_room(share) {
         let script_times = leader.and_then(|leader| leader.script_times);
         let starts_scripts = queue.has_scripts
@@ -198,8 +209,10 @@ fn linger(situation: &Situation, leader: &LeaderSituation) -> Option<Linger> {
 fn batches_to_wait_for(situation: &Situation, leader: &LeaderSituation) -> Option<usize> {
     let callers = leader.callers;
     let is_slow = situation.delays.has_slow_commits();
-    // A sole voter's entries are cheap, and usually overlap with its clients' round trips.
-    let is_cheap = leader.is_sole_voter && !(is_slow && callers.active <= FEW_BATCHES_MAX);
+    // A sole voter has no round trip to save. A large entry gains more by overlapping with its clients.
+    let is_large = situation.queue.commands.max(callers.last_commands) >= LARGE_ENTRY_COMMANDS;
+    let is_few = is_slow && callers.active <= FEW_BATCHES_MAX;
+    let is_cheap = leader.is_sole_voter && is_large && !is_few;
     // Two or three connections take turns too. If each carries many callers, a request then waits for
     // four commits: two for its connection's previous batch, and two for its own.
     let mut caller_count = callers.expected;

@@ -15,7 +15,7 @@ use kvd_core::command::{self, Flags};
 use kvd_core::lock::Locked as _;
 
 use crate::admission::limits::LONG_WRITE_TIME;
-use crate::raft::entry::Group;
+use crate::raft::entry::{ArgList, Group};
 
 /// After a long batch, this many are measured.
 const MEASURED_BATCHES: u32 = 16_384;
@@ -58,10 +58,10 @@ impl BatchKind {
         (group.bytes() >> 10).checked_ilog2().hash(&mut hasher);
         let mut is_fast = group.len() <= HASHED_COMMANDS;
         let mut has_script = false;
-        let mut args = Vec::new();
+        let mut args = ArgList::new();
         let mut commands = group.commands();
         for _ in 0..group.len().min(HASHED_COMMANDS) {
-            commands.next_into(&mut args).ok()?;
+            commands.next_args(&mut args).ok()?;
             // The logged effects of a script have no row. Its rehearsal has measured it.
             let (spec, args) = command::unwrapped(command::lookup(&args).ok()?, &args);
             let script = args.get(1).filter(|_| spec.has(Flags::INTERPRETED));

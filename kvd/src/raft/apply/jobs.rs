@@ -2,7 +2,9 @@
 
 use std::io;
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
+use bytes::Bytes;
 use kvd_core::crash_point;
 use kvd_core::lock::Locked as _;
 use kvd_core::storage::{ReadView, Store};
@@ -13,7 +15,7 @@ use tokio::time::Instant;
 
 use super::checkpoints::flusher::Flusher;
 use super::entries::digests::Digests;
-use super::entries::executor::{Executor, Stop};
+use super::entries::executor::{Effort, Executor, Stop, Verdict};
 use super::position::Position;
 use super::progress::{Observer, WorkerState};
 use super::scripts::prepared::ScriptGuard;
@@ -29,6 +31,12 @@ pub(super) enum ApplyJob {
         since: Instant,
         /// Gets the entries that are left.
         done: oneshot::Sender<io::Result<Vec<EntryResponder<TypeConfig>>>>,
+    },
+    /// See [`Executor::rehearse`].
+    Rehearse {
+        proposal: Bytes,
+        effort: Effort,
+        verdict: oneshot::Sender<Verdict>,
     },
     /// The contents were replaced.
     Reload {
@@ -73,6 +81,19 @@ pub(super) fn run(
             }
             Err(stop) => fail(observer, stop.to_string(), done),
         },
+        ApplyJob::Rehearse {
+            proposal,
+            effort,
+            verdict,
+        } => {
+            let rehearse = || (executor.rehearse(proposal, effort, verdict), Duration::ZERO);
+            let rehearsed = shared.command_timing.measure(rehearse);
+            *shared.running.locked() = None;
+            if let Err(stop) = &rehearsed {
+                observer.stopped(exit_code::IO, &stop.to_string());
+            }
+            rehearsed.is_ok()
+        }
         ApplyJob::Reload { done } => match executor.reload() {
             Ok(()) => {
                 let position = executor.position();

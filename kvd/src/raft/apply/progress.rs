@@ -1,6 +1,6 @@
 //! The state machine's progress, published by its workers and read by the rest of the node.
 
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU16, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -75,6 +75,11 @@ pub(super) struct WorkerState {
     /// The newest durable position: the purge floor.
     pub(super) durable: Mutex<Option<Position>>,
     pub(super) progress: watch::Sender<ApplyProgress>,
+    /// The index and the level of `position`, which every request needs.
+    pub(super) applied_index: AtomicU64,
+    pub(super) level: AtomicU16,
+    /// See `StateMachine::has_changed_nothing`.
+    pub(super) has_changed_nothing: AtomicBool,
     /// An index, and the floor that holds in its state.
     pub(super) expiry_floor: Mutex<(u64, ExpiryFloor)>,
     pub(super) large_changes: Mutex<Option<LargeChanges>>,
@@ -168,6 +173,11 @@ impl WorkerState {
             (shared.log_id, shared.time_ms, shared.level) =
                 (position.log_id, position.time_ms, position.level);
         }
+        self.level.store(position.level, Ordering::Release);
+        self.applied_index
+            .store(position.index(), Ordering::Release);
+        self.has_changed_nothing
+            .store(executor.has_changed_nothing, Ordering::Relaxed);
         *self.expiry_floor.locked() = (position.index(), executor.expiry_floor());
         *self.large_changes.locked() = executor.large_changes;
         self.has_indexes

@@ -10,11 +10,12 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use bytes::Bytes;
 use kvd_core::crash_point;
 use kvd_core::keyspace::ExpiryFloor;
 use kvd_core::lock::Locked as _;
 use kvd_core::storage::{Caps, Store};
-use tokio::sync::watch;
+use tokio::sync::{oneshot, watch};
 use tokio::time::Instant;
 
 use super::apply_time::ApplyTime;
@@ -24,7 +25,7 @@ pub use super::checkpoints::recovery::recover;
 use super::costs::BatchCosts;
 use super::entries::deferral;
 use super::entries::digests::Digests;
-use super::entries::executor::Executor;
+use super::entries::executor::{Effort, Executor, Verdict};
 use super::fetch::Fetcher;
 use super::jobs::{ApplyJob, SnapshotJob, run, spool};
 use super::position::Position;
@@ -50,6 +51,10 @@ pub const BATCH_BYTES_MAX: usize = 4 << 20;
 
 /// A batch of at most this many bytes may be applied by the thread that hands it over.
 const IN_PLACE_BYTES_MAX: usize = 16 << 10;
+
+/// The same for a rehearsal that will probably change nothing. It has no sync to overlap with, so this
+/// serves such pipelines a sixth faster.
+const UNCHANGED_IN_PLACE_BYTES_MAX: usize = 64 << 10;
 
 /// The state machine's handle; cheap to clone.
 #[derive(Clone)]
@@ -107,6 +112,9 @@ impl StateMachine {
         });
         log.set_purge_floor(durable.as_ref().map_or(0, Position::index));
         let shared = Arc::new(WorkerState {
+            applied_index: position.index().into(),
+            level: position.level.into(),
+            has_changed_nothing: AtomicBool::new(false),
             position: Mutex::new(position),
             durable: Mutex::new(durable),
             progress,
@@ -202,12 +210,16 @@ impl StateMachine {
         self.inner.log.set_appender_has_other_work(false);
     }
 
+    pub(crate) fn may_apply_in_place(&self) -> bool {
+        self.inner.in_place.load(Ordering::Relaxed) && !self.reads_may_wait()
+    }
+
     /// Decides whether Raft's thread applies a batch of `bytes` itself.
     fn place_batch(&self, bytes: usize) -> bool {
         if !self.inner.in_place.load(Ordering::Relaxed) {
             return false;
         }
-        let is_in_place = bytes <= IN_PLACE_BYTES_MAX && !self.reads_may_wait();
+        let is_in_place = bytes <= IN_PLACE_BYTES_MAX && self.may_apply_in_place();
         // A batch comes back from each worker through Raft's thread. If that thread synced the next
         // entry meanwhile, every such step would wait for a whole sync.
         self.inner.log.set_appender_has_other_work(!is_in_place);
@@ -226,7 +238,57 @@ impl StateMachine {
 
     /// The feature level of the applied state; 0 before the first entry that carries one.
     pub(crate) fn level(&self) -> u16 {
-        self.inner.shared.position.locked().level
+        self.inner.shared.level.load(Ordering::Acquire)
+    }
+
+    /// The index of the last applied entry.
+    pub(crate) fn applied_index(&self) -> u64 {
+        self.inner.shared.applied_index.load(Ordering::Acquire)
+    }
+
+    /// Executes `proposal` on the applied state, and keeps the result for its apply. The receiver gets
+    /// an error if it has an effect. A brief rehearsal runs on the caller's thread. A full one runs
+    /// where its apply would, but on the worker if it `may_be_long`.
+    pub(crate) fn rehearse(
+        &self,
+        proposal: Bytes,
+        effort: Effort,
+        may_be_long: bool,
+    ) -> oneshot::Receiver<Verdict> {
+        let bytes_max = if self.has_changed_nothing() {
+            UNCHANGED_IN_PLACE_BYTES_MAX
+        } else {
+            IN_PLACE_BYTES_MAX
+        };
+        let is_in_place = match effort {
+            Effort::Brief => true,
+            Effort::Full => {
+                !may_be_long && proposal.len() <= bytes_max && self.may_apply_in_place()
+            }
+        };
+        let (sender, verdict) = oneshot::channel();
+        let job = ApplyJob::Rehearse {
+            proposal,
+            effort,
+            verdict: sender,
+        };
+        if is_in_place {
+            self.inner.apply.run(job);
+        } else {
+            self.inner.apply.submit(job);
+        }
+        verdict
+    }
+
+    /// Whether the latest entry has changed nothing. Apply sets it, and so does the proposer.
+    pub(crate) fn has_changed_nothing(&self) -> bool {
+        let shared = &self.inner.shared;
+        shared.has_changed_nothing.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn set_has_changed_nothing(&self, has_changed_nothing: bool) {
+        let flag = &self.inner.shared.has_changed_nothing;
+        flag.store(has_changed_nothing, Ordering::Relaxed);
     }
 
     /// Whether a database may have a search index.

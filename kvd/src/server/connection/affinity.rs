@@ -40,6 +40,8 @@ pub(super) struct Affinity {
     must_leave: bool,
     /// This round has had only short writes.
     short: bool,
+    /// No other client has sent input since this one's previous round.
+    is_alone: bool,
     rounds: u32,
 }
 
@@ -52,18 +54,23 @@ impl Affinity {
             stays: false,
             must_leave: false,
             short: true,
+            is_alone: true,
             rounds: 0,
         }
     }
 
     /// Starts a round: `client` has sent input.
     pub(super) fn record_input(&mut self, last_client: &LastClient, client: u64) {
-        let is_alone = last_client.0.swap(client, Relaxed) == client;
-        self.rounds = match is_alone && self.short {
+        self.is_alone = last_client.0.swap(client, Relaxed) == client;
+        self.rounds = match self.is_alone && self.short {
             true => self.rounds.saturating_add(1),
             false => 0,
         };
         self.short = true;
+    }
+
+    pub(super) fn is_alone(&self) -> bool {
+        self.is_alone
     }
 
     /// Whether a request may run on the current thread. `name` is `None` for an incomplete request,

@@ -176,6 +176,7 @@ pub(super) fn commands(steps: &[BatchStep]) -> impl Iterator<Item = &Request> + 
 /// Steps in the order of their replies.
 #[derive(Default)]
 pub(super) struct Batch {
+    /// Always contiguous.
     steps: VecDeque<BatchStep>,
     bytes: usize,
     is_closed: bool,
@@ -194,6 +195,9 @@ impl Batch {
             || self.steps.len() + 1 >= STEPS_MAX
             || self.bytes + bytes > BATCH_BYTES_MAX;
         self.steps.push_back(step);
+        if !self.steps.as_slices().1.is_empty() {
+            self.steps.make_contiguous();
+        }
     }
 
     /// Whether it must be executed before the next request is parsed.
@@ -226,7 +230,7 @@ impl Batch {
 
     #[inline]
     pub(super) fn steps(&mut self) -> &mut [BatchStep] {
-        self.steps.make_contiguous()
+        self.steps.as_mut_slices().0
     }
 
     /// Takes the first step, which must exist. After the last one the batch is open again.
@@ -239,7 +243,11 @@ impl Batch {
 
     /// Drops the first `count` steps, which have been answered.
     pub(super) fn discard(&mut self, count: usize) {
-        self.steps.drain(..count);
+        if count == self.steps.len() {
+            self.steps.clear();
+        } else {
+            self.steps.drain(..count);
+        }
         self.reopen_if_empty();
     }
 

@@ -290,8 +290,10 @@ impl Connection {
     }
 
     fn execute_batch(&mut self) -> impl Future<Output = Result<(), Disconnected>> {
+        let batch = self.planner.batch();
+        let is_alone = self.affinity.is_alone();
         self.executor
-            .execute(&mut self.session, &mut self.output, self.planner.batch())
+            .execute(&mut self.session, &mut self.output, batch, is_alone)
     }
 
     /// Executes the batch while a later request has been parsed already.

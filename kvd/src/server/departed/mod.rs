@@ -5,6 +5,9 @@
 //! knows this rule. Instead, a write is not proposed until each earlier write of a closed connection
 //! to one of its keys has its outcome.
 //!
+//! The kernel is asked for closes before a batch gets its place. One such *look* serves all batches that
+//! were read before it began, since a client closes its old connection before it sends on the new one.
+//!
 //! A batch gets a *place* when it begins, and the input behind it gets one when the client closes. A
 //! write waits only for lower places, so the lowest never waits. The closed connections also form a
 //! queue of admission control, which drops their writes if they are more work than the node can soon do.
@@ -79,6 +82,9 @@ pub(crate) struct DepartedClients {
     /// Checked for every proposal, so it avoids the lock.
     #[new(default)]
     any: AtomicBool,
+    /// The looks that have begun. It changes only under the lock, so its holder finds them complete.
+    #[new(default)]
+    looks: AtomicU64,
     #[new(default)]
     changed: Notify,
     /// The held writes that were cancelled since the start.
@@ -107,6 +113,10 @@ struct Departures {
     #[new(default)]
     has_task: bool,
 }
+
+/// How many looks for closes had begun at some moment.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) struct LookCount(u64);
 
 /// The writes that a connection's batch has behind one of its proposals.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -161,11 +171,17 @@ impl DepartedClients {
         self.state.locked().hangups.watch(stream, client.id)
     }
 
-    /// Gives a batch its place, behind all clients that have closed by now.
+    pub(super) fn looks(&self) -> LookCount {
+        LookCount(self.looks.load(SeqCst))
+    }
+
+    /// Gives a batch its place, behind all clients that had closed when it was read. `read_at` must have
+    /// been taken after that.
     pub(super) fn begin_batch<'r>(
         self: &Arc<Self>,
         client: &ClientEntry,
         requests: impl Iterator<Item = &'r Request>,
+        read_at: LookCount,
     ) {
         let mut keys = std::mem::take(&mut client.writes.locked().batch);
         for request in requests.filter(|request| request.spec.is_write()) {
@@ -173,7 +189,9 @@ impl DepartedClients {
         }
         let began = Instant::now();
         let mut state = self.state.locked();
-        self.notice_hangups(&mut state);
+        if self.looks() == read_at {
+            self.notice_hangups(&mut state);
+        }
         state.last_place += 1;
         let mut writes = client.writes.locked();
         writes.place = writes.close_place.unwrap_or(state.last_place);
@@ -302,6 +320,7 @@ impl DepartedClients {
     }
 
     fn notice_hangups(self: &Arc<Self>, state: &mut Departures) {
+        self.looks.fetch_add(1, SeqCst);
         for id in state.hangups.take() {
             let client = self.clients.all().get(&id).cloned();
             if let Some(client) = client {

@@ -214,6 +214,7 @@ impl<'a> Worker<'a> {
             Op::Get => "get",
             Op::Set(_) => "set",
             Op::Swap(_) => "getset",
+            Op::SetIfAbsent(_) => "setnx",
             Op::Incr => "incr",
             Op::Append(_) => "append",
             Op::Replace(..) => "replace",

@@ -343,7 +343,10 @@ impl<'a> Attempt<'a> {
         let now_ms = txn.replicated_ms();
         let mut token = match Token::read(&txn.view(), name)? {
             Some(token) if token.ends_ms() > now_ms => token,
-            _ => {
+            stored => {
+                if stored.is_some() {
+                    txn.rely_on_time();
+                }
                 return Err(forgotten(
                     "the token is not known or has expired",
                     txn.level(),

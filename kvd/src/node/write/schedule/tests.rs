@@ -29,6 +29,7 @@ fn on_leader() -> Situation {
         delays: CommitDelays::default(),
         leader: Some(LeaderSituation {
             is_sole_voter: false,
+            has_changed_nothing: false,
             eligible: Eligible::All,
             callers: Callers::default().recent(1),
             linger: None,
@@ -61,6 +62,19 @@ fn sent_until_full(mut situation: Situation, commits: bool) -> usize {
         sent += 1;
         situation.now += 100 * MS;
     }
+}
+
+#[test]
+fn after_an_entry_without_a_change_the_next_waits_only_for_an_apply() {
+    let mut situation = on_leader();
+    situation.delays = LONG_LINK;
+    situation.now += 100 * MS;
+    situation.windows.unapplied.take(UNIT);
+    assert_eq!(decide(&situation), Decision::Send(UNIT));
+    leader_of(&mut situation).has_changed_nothing = true;
+    assert_eq!(decide(&situation), Decision::Wait(WaitFor::FreedSlot));
+    situation.windows.uncommitted.take(UNIT);
+    assert_eq!(decide(&situation), Decision::Send(UNIT));
 }
 
 #[test]
@@ -159,6 +173,19 @@ fn a_batch_that_passes_a_delay_does_not_linger_for_the_delayed_ones() {
             leader_of(&mut situation).linger = running;
             assert_eq!(decide(&situation), Decision::Send(FlightShare::Usual));
         }
+    }
+}
+
+#[test]
+fn a_sole_voter_lingers_only_for_a_small_entry() {
+    for (commands, lingers) in [(10, true), (160, false)] {
+        let mut situation = on_leader();
+        situation.queue.commands = commands;
+        let leader = leader_of(&mut situation);
+        leader.is_sole_voter = true;
+        leader.callers.expected = 50;
+        let decision = decide(&situation);
+        assert_eq!(matches!(decision, Decision::Wait(_)), lingers, "{commands}");
     }
 }
 

@@ -20,7 +20,7 @@ use super::outcome::{BatchOutcome, TimedOutcome, aborted, is_left_out};
 use crate::metrics::command_times::CommandTimer;
 use crate::raft::apply::scripts::prepared::{SCRIPT_EFFECTS, apply_effects};
 use crate::raft::codec::Malformed;
-use crate::raft::entry::{Commands, Group, Rule};
+use crate::raft::entry::{ArgList, Commands, Group, Rule};
 use crate::raft::reply_codec::put_reply;
 use crate::raft::steps::{StepCondition, StepMark, StepMarks};
 
@@ -212,8 +212,8 @@ impl<'g> RunningBatch<'g, '_> {
     ) -> Result<bool, GroupError> {
         let savepoint = txn.savepoint();
         let first = self.replies.len();
-        let mut args = Vec::new();
-        while self.replies.len() < first + count && self.commands.next_into(&mut args)? {
+        let mut args = ArgList::new();
+        while self.replies.len() < first + count && self.commands.next_args(&mut args)? {
             self.begin_command(&args, txn);
             let Some(reply) = attempt(&self.call(&args), txn)? else {
                 txn.rollback(savepoint);
@@ -237,8 +237,8 @@ impl<'g> RunningBatch<'g, '_> {
         put_reply(&mut reply, &aborted());
         let substitute = [SCRIPT_EFFECTS, &reply, &[]];
         let end = self.replies.len() + count;
-        let mut args = Vec::new();
-        while self.replies.len() < end && self.commands.next_into(&mut args)? {
+        let mut args = ArgList::new();
+        while self.replies.len() < end && self.commands.next_args(&mut args)? {
             self.begin_command(&[SCRIPT_EFFECTS], txn);
             let reply = execute(&self.call(&substitute), txn)?;
             self.add(reply, txn);
@@ -250,13 +250,13 @@ impl<'g> RunningBatch<'g, '_> {
     /// Returns `false`, with nothing executed, if they have to be executed separately.
     fn run_on(&mut self, group: &Group, key: &[u8], txn: &mut Txn<'_>) -> Result<bool, GroupError> {
         let start = (self.commands.clone(), self.replies.len(), self.room);
-        let mut args = Vec::new();
+        let mut args = ArgList::new();
         let is_whole = txn.run_on(key, |txn| -> Result<Step, GroupError> {
             let mut rest = self.commands.clone();
             if may_end(group, txn)
                 || self.next_step(group).is_some()
                 || rest.next_key() != Some(key)
-                || !rest.next_into(&mut args)?
+                || !rest.next_args(&mut args)?
             {
                 return Ok(Step::End);
             }
@@ -349,7 +349,7 @@ fn run_commands<'g>(
     };
     // After one run has failed there is no other, so no command is executed more than twice.
     let mut allows_runs = interceptor.is_none() && !group.is_internal();
-    let mut args = Vec::new();
+    let mut args = ArgList::new();
     while !progress.commands.is_at_end() {
         if defers_rest(group, progress.replies.len(), &progress.commands, txn)? {
             txn.record_removals()?;
@@ -376,7 +376,7 @@ fn run_commands<'g>(
                 }
             }
         }
-        progress.commands.next_into(&mut args)?;
+        progress.commands.next_args(&mut args)?;
         progress.begin_command(&args, txn);
         let reply = match &mut interceptor {
             _ if group.is_internal() => run_internal(&args, txn, asked)?,
@@ -421,8 +421,8 @@ fn is_served(group: &Group, txn: &Txn<'_>) -> Result<bool, GroupError> {
     let Some(ownership) = txn.view().ownership()?.filter(|_| !group.is_internal()) else {
         return Ok(true);
     };
-    let (mut commands, mut args) = (group.commands(), Vec::new());
-    while commands.next_into(&mut args)? {
+    let (mut commands, mut args) = (group.commands(), ArgList::new());
+    while commands.next_args(&mut args)? {
         // The effects of a script have no row, and were checked when it ran.
         if let Ok(spec) = logged_row(&args)
             && !slots::slot_use(spec, &args).is_ok_and(|wanted| ownership.serves(wanted))
@@ -437,11 +437,11 @@ fn is_served(group: &Group, txn: &Txn<'_>) -> Result<bool, GroupError> {
 /// script the one after the number of keys.
 pub(crate) fn prefetch(groups: &[Group], has_scripts: bool, txn: &mut Txn<'_>) {
     for groups in groups.chunk_by(|a, b| a.db == b.db) {
-        let (mut all, mut args) = (groups.iter().map(Group::commands), Vec::new());
+        let (mut all, mut args) = (groups.iter().map(Group::commands), ArgList::new());
         let mut commands = all.next();
         let keys = std::iter::from_fn(|| {
             loop {
-                match commands.as_mut()?.next_into(&mut args) {
+                match commands.as_mut()?.next_args(&mut args) {
                     Ok(true) => {
                         let is_script = has_scripts && is_interpreted(&args);
                         if let Some(key) = args.get(if is_script { 3 } else { 1 }) {
@@ -458,10 +458,10 @@ pub(crate) fn prefetch(groups: &[Group], has_scripts: bool, txn: &mut Txn<'_>) {
 
 /// Whether `group` is the command that resets replicated time.
 pub(crate) fn resets_time(group: &Group) -> bool {
-    let mut args = Vec::new();
+    let mut args = ArgList::new();
     group.is_internal()
-        && group.commands().next_into(&mut args).is_ok()
-        && args == [META_RESET_TIME]
+        && group.commands().next_args(&mut args).is_ok()
+        && args[..] == [META_RESET_TIME]
 }
 
 /// The row of a command that may be in the log.

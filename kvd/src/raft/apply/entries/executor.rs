@@ -3,21 +3,26 @@
 //! Replies depend only on the entry and the state, never on a clock or a random source. An engine
 //! failure stops this node. A command failure is a reply, the same on every node.
 
+mod rehearsed;
+
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use kvd_core::command::replicated::acl::USERS_KEY;
 use kvd_core::keyspace::encoding::system_key;
 use kvd_core::keyspace::{
     Databases, Db, ExpiryFloor, Failure, Finished, Lookups, State, Txn, View,
 };
 use kvd_core::level::{DOCUMENTS_LEVEL, OPERATIONS_LEVEL, SHARDS_LEVEL};
-use kvd_core::storage::Store;
+use kvd_core::storage::{Read, Store};
 use kvd_core::work::RunningCommand;
 use kvd_core::{crash_point, search, shards, storage};
 use openraft::EntryPayload;
 use tokio::time::Instant;
 
+use self::rehearsed::RehearsedEntry;
+pub(crate) use self::rehearsed::{Effort, UnchangedEntry, Verdict};
 use super::batch::{GroupError, prefetch, resets_time, run_group};
 pub use super::batch::{META_DELETE, META_DIGEST, META_SET};
 use super::history::HistoryHash;
@@ -87,6 +92,10 @@ pub struct Executor {
     replay_work: ReplayWork,
     /// See [`Self::take_rehearsed`].
     rehearsed: Duration,
+    /// The result of [`Self::rehearse`], until the next entry is applied.
+    next_entry: Option<RehearsedEntry>,
+    /// The entries that were applied last have changed nothing.
+    pub(crate) has_changed_nothing: bool,
 }
 
 /// How far entries were applied.
@@ -121,13 +130,15 @@ pub struct Outcome {
 }
 
 impl Outcome {
-    pub(crate) fn new() -> Self {
+    pub(crate) fn for_batches(count: usize) -> Self {
         Outcome {
-            applied: Applied::default(),
-            origins: Vec::new(),
+            applied: Applied {
+                groups: Vec::with_capacity(count),
+            },
+            origins: Vec::with_capacity(count),
             expired: 0,
             lookups: Vec::new(),
-            times: Vec::new(),
+            times: Vec::with_capacity(count),
             asked: false,
             is_full: false,
             authored: Vec::new(),
@@ -196,6 +207,8 @@ impl Executor {
             costs: Arc::default(),
             replay_work: ReplayWork::default(),
             rehearsed: Duration::ZERO,
+            next_entry: None,
+            has_changed_nothing: false,
         })
     }
 
@@ -276,6 +289,7 @@ impl Executor {
     /// Gives a state the membership that it lacks. The next entry's mark stores it.
     pub(crate) fn set_membership(&mut self, membership: StoredMembership) {
         self.cursor.position.membership = membership;
+        self.next_entry = None;
     }
 
     /// Takes the results of entries that this node has executed before their append.
@@ -321,6 +335,7 @@ impl Executor {
         self.cursor = ApplyCursor::read(&self.store)?;
         self.cursor.stamped = self.position().index();
         self.databases = None;
+        self.next_entry = None;
         self.precomputed.discard_through(u64::MAX);
         self.publish_shard()?;
         self.audience.all_changed();
@@ -364,14 +379,19 @@ impl Executor {
             // Decided once, because clients change it at any time.
             let with_events = wants_events(&self.audience);
             let precomputed = self.precomputed.take(entry);
-            let (changes, cursor) = match precomputed {
-                Some(computed) if computed.has_events == with_events => {
+            let (changes, cursor) = match (precomputed, self.next_entry.take()) {
+                (Some(computed), _) if computed.has_events == with_events => {
                     entries.next();
                     self.adopt(entry, computed, &mut outcomes)?
+                }
+                (_, Some(rehearsed)) if rehearsed.is_result_of(entry, with_events) => {
+                    entries.next();
+                    self.adopt_rehearsed(entry, rehearsed, &mut outcomes)
                 }
                 _ => self.execute(&mut entries, with_events, &mut outcomes)?,
             };
             changed_bytes += changes.memtable.bytes();
+            self.has_changed_nothing = changes.memtable.is_empty();
             self.show(changes, cursor, &outcomes[first..])?;
             self.precomputed.discard_through(self.position().index());
             if outcomes.last().is_some_and(|outcome| outcome.asked) {
@@ -397,23 +417,10 @@ impl Executor {
         let databases = self.databases()?;
         let base = self.store.latest();
         let mut cursor = self.cursor.clone();
-        let mut txn = Txn::begin(
-            &base,
-            databases,
-            cursor.position.index(),
-            cursor.position.time_ms,
-        );
-        txn.report_commands(&self.running);
-        if with_events {
-            txn.note_events();
-        }
+        let mut txn = self.begin(&base, databases, with_events);
         for entry in entries {
             let outcome = apply(entry, &mut txn, &mut cursor, |group, txn, seed, asked| {
-                let (outcome, times) = run_group(group, txn, seed, asked, None)?;
-                if let Some(time) = times.total() {
-                    self.costs.record(group, time);
-                }
-                Ok((outcome, times))
+                self.run_measured(group, txn, seed, asked)
             })?;
             cursor.passed(entry);
             let is_last = outcome.asked || outcome.is_full;
@@ -423,6 +430,32 @@ impl Executor {
             }
         }
         Ok((txn.end(), cursor))
+    }
+
+    /// A transaction on the applied state, which `base` and `databases` must hold.
+    fn begin<'a>(&'a self, base: &'a dyn Read, databases: Databases, with_events: bool) -> Txn<'a> {
+        let position = self.position();
+        let mut txn = Txn::begin(base, databases, position.index(), position.time_ms);
+        txn.report_commands(&self.running);
+        if with_events {
+            txn.note_events();
+        }
+        txn
+    }
+
+    /// Executes a batch, and records what its kind costs.
+    fn run_measured(
+        &self,
+        group: &Group,
+        txn: &mut Txn<'_>,
+        seed: u64,
+        asked: &mut bool,
+    ) -> Result<TimedOutcome, GroupError> {
+        let (outcome, times) = run_group(group, txn, seed, asked, None)?;
+        if let Some(time) = times.total() {
+            self.costs.record(group, time);
+        }
+        Ok((outcome, times))
     }
 
     /// Executes the next entry with `run` in place of [`run_group`], and discards its changes.
@@ -614,22 +647,31 @@ fn apply(
     entry: &Entry,
     txn: &mut Txn<'_>,
     cursor: &mut ApplyCursor,
-    mut run: impl FnMut(&Group, &mut Txn<'_>, u64, &mut bool) -> Result<TimedOutcome, GroupError>,
+    run: impl FnMut(&Group, &mut Txn<'_>, u64, &mut bool) -> Result<TimedOutcome, GroupError>,
 ) -> Result<Outcome, Stop> {
-    let index = entry.log_id.index;
-    let mut outcome = Outcome::new();
-    let proposal = match &entry.payload {
-        EntryPayload::Normal(proposal) => proposal,
-        EntryPayload::Blank => return Ok(outcome),
+    match &entry.payload {
+        EntryPayload::Normal(proposal) => {
+            apply_proposal(entry.log_id.index, proposal.bytes.clone(), txn, cursor, run)
+        }
+        EntryPayload::Blank => Ok(Outcome::for_batches(0)),
         EntryPayload::Membership(membership) => {
             crash_point!("apply_membership");
             cursor.position.membership =
                 StoredMembership::new(Some(entry.log_id), membership.clone());
-            return Ok(outcome);
+            Ok(Outcome::for_batches(0))
         }
-    };
+    }
+}
+
+fn apply_proposal(
+    index: u64,
+    proposal: Bytes,
+    txn: &mut Txn<'_>,
+    cursor: &mut ApplyCursor,
+    mut run: impl FnMut(&Group, &mut Txn<'_>, u64, &mut bool) -> Result<TimedOutcome, GroupError>,
+) -> Result<Outcome, Stop> {
     let (header, mut groups) =
-        entry::decode_with_header(proposal.bytes.clone()).map_err(|error| Stop::Entry {
+        entry::decode_with_header(proposal).map_err(|error| Stop::Entry {
             index,
             reason: error.to_string(),
         })?;
@@ -646,6 +688,7 @@ fn apply(
         || expiry_limit(groups.iter().map(Group::len).sum()),
         |guard| guard.expiry_limit,
     );
+    let mut outcome = Outcome::for_batches(groups.len());
     outcome.expired = cursor.begin_entry(txn, index, header, limit)?;
     if guard.is_none_or(|guard| guard.defers) {
         txn.limit_work();

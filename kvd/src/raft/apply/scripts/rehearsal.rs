@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use kvd_core::command::replicated::eval::is_interpreted;
 use kvd_core::command::{self, Call};
-use kvd_core::keyspace::{Databases, ExpiryFloor, Txn};
+use kvd_core::keyspace::{Databases, ExpiryFloor, Lookups, Txn};
 use kvd_core::level::{HISTORY_LEVEL, OPERATIONS_LEVEL};
 use kvd_core::lock::Locked as _;
 use kvd_core::pubsub::Message;
@@ -32,7 +32,7 @@ use crate::raft::apply::entries::executor::{
 };
 use crate::raft::apply::entries::outcome::{BatchOutcome, left_out};
 use crate::raft::apply::position::Position;
-use crate::raft::entry::{EntryHeader, Group, GroupBuilder, Rule};
+use crate::raft::entry::{ArgList, EntryHeader, Group, GroupBuilder, Rule};
 use crate::raft::steps::{StepMark, StepMarks};
 use crate::scripting::{Allowance, Effects, ScriptContext, Scripts};
 
@@ -118,6 +118,8 @@ pub(crate) struct PreparedEntry {
     pub(crate) index: u64,
     /// The result of applying the entry, if it is known exactly.
     pub(crate) computed: Option<Computed>,
+    /// Otherwise the entry is a read of the state before `index`, and `computed` has its replies.
+    pub(crate) has_effect: bool,
 }
 
 /// The state that an entry is prepared on.
@@ -133,6 +135,10 @@ pub(crate) struct RehearsalBase<'a> {
 struct Rewritten {
     group: Group,
     messages: Vec<Message>,
+    /// Those, or any that return with a reply.
+    has_messages: bool,
+    /// The lookups of its reads outside scripts, which every member executes.
+    logged_lookups: Lookups,
     /// What applying it gives.
     outcome: BatchOutcome,
     times: CommandTimes,
@@ -146,6 +152,9 @@ struct Rewritten {
 struct Rewrite {
     commands: GroupBuilder,
     messages: Vec<Message>,
+    /// See [`Rewritten::has_messages`].
+    has_messages: bool,
+    logged_lookups: Lookups,
     /// The bytes that scripts may still add.
     room: usize,
     /// When the batch began, or its latest step.
@@ -162,10 +171,10 @@ struct Rewrite {
 
 /// Whether any of the batches needs the interpreter.
 pub(crate) fn has_scripts<'a>(groups: impl IntoIterator<Item = &'a Group>) -> bool {
-    let mut args = Vec::new();
+    let mut args = ArgList::new();
     groups.into_iter().any(|group| {
         let mut commands = group.commands();
-        while let Ok(true) = commands.next_into(&mut args) {
+        while let Ok(true) = commands.next_args(&mut args) {
             if is_interpreted(&args) {
                 return true;
             }
@@ -223,7 +232,7 @@ impl Rehearsal<'_> {
             ),
             defers: false,
         };
-        let (mut outcome, entry_began) = (Outcome::new(), Instant::now());
+        let (mut outcome, entry_began) = (Outcome::for_batches(groups.len()), Instant::now());
         outcome.expired = cursor.begin_entry(&mut txn, index, self.header, guard.expiry_limit)?;
         prefetch(groups, true, &mut txn);
 
@@ -234,9 +243,11 @@ impl Rehearsal<'_> {
             messages: Vec::new(),
             index,
             computed: None,
+            has_effect: true,
         };
         let (began, mut bytes, mut is_exact) = (Instant::now(), 0, true);
         let (mut unlogged_time, mut work) = (Duration::ZERO, 0);
+        let mut is_noticed = false;
         for (ordinal, group) in groups.iter().enumerate() {
             if !self.control.start_batch() {
                 break;
@@ -257,6 +268,8 @@ impl Rehearsal<'_> {
                 return Ok(prepared);
             }
             is_exact &= batch.is_exact;
+            is_noticed |=
+                batch.has_messages || cursor.concerns_peers(group.origin, batch.logged_lookups);
             unlogged_time += batch.unlogged_time;
             let applied = (batch.outcome, CommandTimes::default());
             outcome.add(&batch.group, applied, &mut txn, first_event);
@@ -270,6 +283,8 @@ impl Rehearsal<'_> {
         }
         if is_exact {
             cursor.end_entry(&mut txn);
+            prepared.has_effect =
+                is_noticed || txn.has_effect() || outcome.reports_misses(self.context.audience);
             let changes = txn.end();
             prepared.computed = Some(Computed {
                 state: Arc::new(Overlay {
@@ -305,6 +320,8 @@ impl Rehearsal<'_> {
         let mut rewrite = Rewrite {
             commands: GroupBuilder::new(group.rule()),
             messages: Vec::new(),
+            has_messages: false,
+            logged_lookups: Lookups::default(),
             room: self.allowance.bytes.saturating_sub(group.bytes()),
             began: Instant::now(),
             mark: StepMark::Begins,
@@ -333,7 +350,11 @@ impl Rehearsal<'_> {
             }
             if !is_interpreted(call.args) {
                 rewrite.commands.command(call.args);
-                return run_command(call, txn);
+                let before = txn.lookups();
+                let reply = run_command(call, txn);
+                rewrite.logged_lookups.hits += txn.lookups().hits - before.hits;
+                rewrite.logged_lookups.misses += txn.lookups().misses - before.misses;
+                return reply;
             }
             let room = rewrite.room;
             let reply = self.run_script(call, group.caller_of(position), txn, &mut rewrite);
@@ -389,6 +410,8 @@ impl Rehearsal<'_> {
         Ok(Rewritten {
             group,
             messages: rewrite.messages,
+            has_messages: rewrite.has_messages,
+            logged_lookups: rewrite.logged_lookups,
             outcome,
             times,
             is_exact: !rewrite.has_rolled_back && !asks_for_digest,
@@ -452,6 +475,7 @@ impl Rehearsal<'_> {
         let has_messages = effects
             .as_ref()
             .is_some_and(|effects| !effects.messages.is_empty());
+        rewrite.has_messages |= has_messages;
         if has_messages && rewrite.mark == StepMark::BeginsAfterMessage {
             put_effects(&mut rewrite.commands, &left_out(), &[], &[]);
             rewrite.has_rolled_back = true;

@@ -35,6 +35,7 @@ use super::slots::Hold;
 use super::socket::{Activity, Disconnected, Socket};
 use crate::admission::limits::OWN_REQUEST_BYTES;
 use crate::outcome::{self, Fate};
+use crate::server::departed::LookCount;
 use crate::server::host::Condition;
 use crate::server::proposed::BatchError;
 use crate::server::session::Session;
@@ -54,12 +55,13 @@ impl BatchExecutor {
         }
     }
 
-    /// Executes all steps and encodes their replies.
+    /// Executes all steps and encodes their replies. If the client `is_alone`, no other has just sent input.
     pub(super) async fn execute(
         &mut self,
         session: &mut Session,
         output: &mut ReplyWriter,
         batch: &mut Batch,
+        is_alone: bool,
     ) -> Result<(), Disconnected> {
         let shared = &*self.shared;
         let Some(last) = batch.steps().last() else {
@@ -69,7 +71,15 @@ impl BatchExecutor {
             .request()
             .filter(|_| last.runs_alone())
             .map(|request| request.spec);
-        let rules = begin(shared, session, output.socket(), batch.steps());
+        let read_at = shared.departed.looks();
+        if !is_alone
+            && output.socket().is_close_reported()
+            && batch.steps().iter().any(BatchStep::writes)
+        {
+            // The other connections that have input read it first, and one look serves them all.
+            tokio::task::yield_now().await;
+        }
+        let rules = begin(shared, session, output.socket(), batch.steps(), read_at);
         self.proposer.begin_batch();
         let mut running = RunningBatch {
             shared,
@@ -106,6 +116,7 @@ fn begin<'a>(
     session: &mut Session,
     socket: &mut Socket,
     steps: &[BatchStep],
+    read_at: LookCount,
 ) -> Option<ProposalRules<'a>> {
     report_last_command(session, steps);
     // These requests may have arrived after the last barrier began.
@@ -120,7 +131,9 @@ fn begin<'a>(
     }
     if has_writes || blocking.is_some_and(|request| request.spec.is_write()) {
         let requests = steps.iter().flat_map(BatchStep::requests);
-        shared.departed.begin_batch(&session.entry, requests);
+        shared
+            .departed
+            .begin_batch(&session.entry, requests, read_at);
         socket.begin_writes();
     }
     has_writes.then(|| ProposalRules::new(&*shared.host, &shared.blocked, session, steps))
@@ -239,7 +252,9 @@ impl RunningBatch<'_> {
         let guard = cut_off_guard(session, segment, steps);
         let proposer = &mut *self.proposer;
         let ran = guard
-            .run(pin!(run(shared, proposer, session, output, batch, segment)))
+            .run(pin!(run(
+                shared, proposer, session, output, batch, segment, started
+            )))
             .await??;
         match ran {
             Ok(()) if is_wait => session.arrival.renew(&shared.blocked),
@@ -277,11 +292,11 @@ async fn run(
     output: &mut ReplyWriter,
     batch: &mut Batch,
     segment: Segment,
+    started: Instant,
 ) -> Result<Result<(), BatchError>, Disconnected> {
     let is_bulk = batch.is_bulk();
     let all = &*batch.steps();
     let steps = &all[..segment.len()];
-    let started = Instant::now();
     if (steps[0].runs_alone() || steps[0].is_wait())
         && let Some(request) = steps[0].request()
     {

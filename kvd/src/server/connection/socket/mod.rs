@@ -12,6 +12,7 @@ mod paused_input;
 mod pending;
 mod silence;
 mod waits;
+mod watch_timer;
 
 use std::collections::VecDeque;
 use std::future::{Future, poll_fn};
@@ -32,6 +33,7 @@ use tokio::time::{Instant, timeout, timeout_at};
 use self::paused_input::PausedInput;
 pub(super) use self::pending::Activity;
 use self::pending::WriteReport;
+use self::watch_timer::WatchTimer;
 use super::request_memory::RequestMemory;
 use crate::admission::{Admission, Grant, Pool};
 use crate::env::Stream;
@@ -97,6 +99,7 @@ pub(super) struct Socket {
     has_input_ended: bool,
     /// The kernel reports the client's close, even while nothing reads from the stream.
     is_close_reported: bool,
+    watch_timer: WatchTimer,
     /// Since when the current wait has been watching the stream without getting input.
     silent_since: Option<Instant>,
     /// See [`Self::has_given_up`].
@@ -149,6 +152,7 @@ impl Socket {
         Socket {
             has_input_ended: false,
             is_close_reported: departed.watch(&entry, &stream),
+            watch_timer: WatchTimer::default(),
             silent_since: None,
             has_closed_late: false,
             report: WriteReport::new(departed),
@@ -173,11 +177,17 @@ impl Socket {
 
     /// Takes the stream and leaves a closed one.
     pub(super) fn take_stream(&mut self) -> Stream {
+        // The timer belongs to the runtime that the connection leaves.
+        self.watch_timer = WatchTimer::default();
         std::mem::replace(&mut self.stream, Box::new(tokio::io::duplex(1).0))
     }
 
     pub(super) fn set_stream(&mut self, stream: Stream) {
         self.stream = stream;
+    }
+
+    pub(super) fn is_close_reported(&self) -> bool {
+        self.is_close_reported
     }
 
     pub(super) fn has_read_ahead(&self) -> bool {

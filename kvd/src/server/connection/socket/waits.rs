@@ -150,7 +150,11 @@ impl Socket {
     pub(crate) async fn watching<T>(&mut self, work: impl Future<Output = T> + Unpin) -> T {
         let watch = async {
             if self.is_close_reported {
-                let _ = timeout(WATCH_AFTER, until(&self.entry, needs_watch)).await;
+                tokio::select! {
+                    biased;
+                    () = until(&self.entry, needs_watch) => {}
+                    () = self.watch_timer.wait() => {}
+                }
             }
             Box::pin(self.watch_client()).await
         };
