@@ -96,7 +96,7 @@ impl Drop for Ending {
     }
 }
 
-/// Runs a read that already holds `held_bytes`. A nested call makes the outer one fail.
+/// Runs a read that already holds `held_bytes`. Calls must not be nested.
 pub fn within<T>(
     allowance: Arc<dyn Allowance>,
     held_bytes: usize,
@@ -117,8 +117,8 @@ pub fn within<T>(
         .ok_or(Stopped)
 }
 
-/// Runs a read that may be given up, and stops it if it takes much memory.
-pub(crate) fn as_trial<T>(read: impl FnOnce() -> T) -> Result<T, Stopped> {
+/// Runs a read whose result is not needed, and stops it if it takes much memory.
+pub(crate) fn as_trial(read: impl FnOnce()) {
     struct Small;
 
     impl Allowance for Small {
@@ -129,7 +129,7 @@ pub(crate) fn as_trial<T>(read: impl FnOnce() -> T) -> Result<T, Stopped> {
         fn limit_time(&self, _: Duration) {}
     }
 
-    within(Arc::new(Small), 0, read)
+    let _ = within(Arc::new(Small), 0, read);
 }
 
 /// Whether this thread may wait for the engine.

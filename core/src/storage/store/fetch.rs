@@ -56,7 +56,7 @@ impl<'a> FetchingRead<'a> {
     /// Runs `trial` with few reads and little memory.
     pub(crate) fn bounded(&self, trial: impl FnOnce()) {
         self.gets_left.set(TRIAL_GETS_MAX);
-        let _ = allowance::as_trial(trial);
+        allowance::as_trial(trial);
     }
 
     /// Whether further misses are only cached as those of any reader.

@@ -5,7 +5,6 @@
 //! may be the same.
 
 mod apply;
-mod brief_read;
 mod fetch;
 mod flush;
 mod lazy_view;

@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use derive_new::new;
-use kvd_core::{command, planted};
+use kvd_core::planted;
 use tokio::time::{Instant, timeout};
 
 use super::append::AppendPermit;
@@ -26,14 +26,10 @@ use crate::env::{self, Watched as _};
 use crate::node::core::Core;
 use crate::node::read::Barrier;
 use crate::node::setup::NodeMetrics;
-use crate::raft::apply::entries::executor::{Effort, UnchangedEntry, Verdict};
-use crate::raft::entry::{ArgList, Group};
+use crate::raft::apply::entries::executor::UnchangedEntry;
 
 /// An entry whose first effect takes longer is appended, and goes on executing during its commit.
 const REHEARSAL_PATIENCE: Duration = Duration::from_millis(25);
-
-/// The largest entry that is tried on Raft's thread first. That saves a lone client two wake-ups.
-const BRIEF_BYTES_MAX: usize = 2 << 10;
 
 #[derive(new)]
 pub(super) struct UnchangedEntries {
@@ -71,25 +67,9 @@ impl UnchangedEntries {
             return None;
         }
         let may_be_long = jobs.iter().any(|job| job.ticket.class == WorkClass::Long);
-        let rehearse = async |effort| {
-            let verdict = machine.rehearse(proposal.clone(), effort, may_be_long);
-            timeout(REHEARSAL_PATIENCE, verdict).await.ok()?.ok()
-        };
-        let may_be_brief = !may_be_long
-            && !machine.may_apply_in_place()
-            && proposal.len() <= BRIEF_BYTES_MAX
-            && jobs.iter().all(|job| has_only_cheap_commands(&job.group));
-        let mut verdict = Verdict::NeedsFullEffort;
-        if may_be_brief {
-            verdict = rehearse(Effort::Brief).await?;
-        }
-        if matches!(verdict, Verdict::NeedsFullEffort) {
-            verdict = rehearse(Effort::Full).await?;
-        }
-        match verdict {
-            Verdict::Unchanged(entry) if entry.index == applied => Some(entry),
-            _ => None,
-        }
+        let verdict = machine.rehearse(proposal.clone(), may_be_long);
+        let unchanged = timeout(REHEARSAL_PATIENCE, verdict).await.ok()?.ok()?;
+        (unchanged.index == applied).then_some(unchanged)
     }
 
     /// Answers `jobs` after a round, or else queues them again. The round takes the place of a commit,
@@ -148,16 +128,4 @@ impl UnchangedEntries {
         }
         self.barrier.confirms_term(term).await
     }
-}
-
-fn has_only_cheap_commands(group: &Group) -> bool {
-    let mut args = ArgList::new();
-    let mut commands = group.commands();
-    (0..group.len()).all(|_| {
-        commands.next_args(&mut args).is_ok()
-            && command::lookup(&args).is_ok_and(|spec| {
-                let (spec, args) = command::unwrapped(spec, &args);
-                spec.is_cheap(args.len())
-            })
-    })
 }

@@ -15,7 +15,7 @@ use tokio::time::Instant;
 
 use super::checkpoints::flusher::Flusher;
 use super::entries::digests::Digests;
-use super::entries::executor::{Effort, Executor, Stop, Verdict};
+use super::entries::executor::{Executor, Stop, UnchangedEntry};
 use super::position::Position;
 use super::progress::{Observer, WorkerState};
 use super::scripts::prepared::ScriptGuard;
@@ -35,8 +35,7 @@ pub(super) enum ApplyJob {
     /// See [`Executor::rehearse`].
     Rehearse {
         proposal: Bytes,
-        effort: Effort,
-        verdict: oneshot::Sender<Verdict>,
+        unchanged: oneshot::Sender<UnchangedEntry>,
     },
     /// The contents were replaced.
     Reload {
@@ -83,10 +82,9 @@ pub(super) fn run(
         },
         ApplyJob::Rehearse {
             proposal,
-            effort,
-            verdict,
+            unchanged,
         } => {
-            let rehearse = || (executor.rehearse(proposal, effort, verdict), Duration::ZERO);
+            let rehearse = || (executor.rehearse(proposal, unchanged), Duration::ZERO);
             let rehearsed = shared.command_timing.measure(rehearse);
             *shared.running.locked() = None;
             if let Err(stop) = &rehearsed {

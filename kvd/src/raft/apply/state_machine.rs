@@ -25,7 +25,7 @@ pub use super::checkpoints::recovery::recover;
 use super::costs::BatchCosts;
 use super::entries::deferral;
 use super::entries::digests::Digests;
-use super::entries::executor::{Effort, Executor, Verdict};
+use super::entries::executor::{Executor, UnchangedEntry};
 use super::fetch::Fetcher;
 use super::jobs::{ApplyJob, SnapshotJob, run, spool};
 use super::position::Position;
@@ -210,7 +210,7 @@ impl StateMachine {
         self.inner.log.set_appender_has_other_work(false);
     }
 
-    pub(crate) fn may_apply_in_place(&self) -> bool {
+    fn may_apply_in_place(&self) -> bool {
         self.inner.in_place.load(Ordering::Relaxed) && !self.reads_may_wait()
     }
 
@@ -247,30 +247,23 @@ impl StateMachine {
     }
 
     /// Executes `proposal` on the applied state, and keeps the result for its apply. The receiver gets
-    /// an error if it has an effect. A brief rehearsal runs on the caller's thread. A full one runs
-    /// where its apply would, but on the worker if it `may_be_long`.
+    /// the replies if it has no effect, and otherwise an error. It runs where its apply would, so only a
+    /// sole member uses Raft's thread, and not for an entry that `may_be_long`.
     pub(crate) fn rehearse(
         &self,
         proposal: Bytes,
-        effort: Effort,
         may_be_long: bool,
-    ) -> oneshot::Receiver<Verdict> {
+    ) -> oneshot::Receiver<UnchangedEntry> {
         let bytes_max = if self.has_changed_nothing() {
             UNCHANGED_IN_PLACE_BYTES_MAX
         } else {
             IN_PLACE_BYTES_MAX
         };
-        let is_in_place = match effort {
-            Effort::Brief => true,
-            Effort::Full => {
-                !may_be_long && proposal.len() <= bytes_max && self.may_apply_in_place()
-            }
-        };
-        let (sender, verdict) = oneshot::channel();
+        let is_in_place = !may_be_long && proposal.len() <= bytes_max && self.may_apply_in_place();
+        let (unchanged, verdict) = oneshot::channel();
         let job = ApplyJob::Rehearse {
             proposal,
-            effort,
-            verdict: sender,
+            unchanged,
         };
         if is_in_place {
             self.inner.apply.run(job);

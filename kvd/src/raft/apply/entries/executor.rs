@@ -22,7 +22,7 @@ use openraft::EntryPayload;
 use tokio::time::Instant;
 
 use self::rehearsed::RehearsedEntry;
-pub(crate) use self::rehearsed::{Effort, UnchangedEntry, Verdict};
+pub(crate) use self::rehearsed::UnchangedEntry;
 use super::batch::{GroupError, prefetch, resets_time, run_group};
 pub use super::batch::{META_DELETE, META_DIGEST, META_SET};
 use super::history::HistoryHash;

@@ -6,9 +6,8 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use kvd_core::keyspace::{Databases, Finished, Lookups, Txn};
+use kvd_core::keyspace::{Finished, Lookups, Txn};
 use kvd_core::resp::Reply;
-use kvd_core::storage::Read;
 use openraft::EntryPayload;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
@@ -18,20 +17,6 @@ use crate::metrics::command_times::CommandTimes;
 use crate::push::Audience;
 use crate::raft::entry::Group;
 use crate::raft::types::Entry;
-
-/// How much a rehearsal may do.
-#[derive(Clone, Copy)]
-pub(crate) enum Effort {
-    /// It stops before it would wait or work for long, so any thread may run it.
-    Brief,
-    Full,
-}
-
-/// What a rehearsal tells the proposer. For an entry with an effect, it drops the sender.
-pub(crate) enum Verdict {
-    Unchanged(UnchangedEntry),
-    NeedsFullEffort,
-}
 
 /// The replies of an entry that has no effect on the state at `index`.
 pub(crate) struct UnchangedEntry {
@@ -98,73 +83,46 @@ impl RehearsedEntry {
 }
 
 impl Executor {
-    /// Executes `proposal` as the next entry, and publishes nothing. `verdict` is dropped as soon as
-    /// the entry has an effect.
+    /// Executes `proposal` as the next entry, and publishes nothing. `unchanged` gets the replies if it
+    /// has no effect, and is dropped as soon as it has one.
     pub(crate) fn rehearse(
         &mut self,
         proposal: Bytes,
-        effort: Effort,
-        verdict: oneshot::Sender<Verdict>,
+        unchanged: oneshot::Sender<UnchangedEntry>,
     ) -> Result<(), Stop> {
         self.next_entry = None;
-        let mut verdict = Some(verdict);
-        let rehearsed = match effort {
-            Effort::Full => {
-                let databases = self.databases()?;
-                Some(self.execute_next(proposal, &self.store.latest(), databases, &mut verdict))
-            }
-            Effort::Brief => self.databases.and_then(|databases| {
-                let execute =
-                    |base: &dyn Read| self.execute_next(proposal, base, databases, &mut verdict);
-                self.store.read_briefly(execute).ok()
-            }),
-        };
-        // A proposer that has stopped waiting has appended the entry.
-        let verdict = verdict.filter(|sender| !sender.is_closed());
-        match (rehearsed.transpose()?, verdict) {
-            (None, Some(sender)) => drop(sender.send(Verdict::NeedsFullEffort)),
-            (Some(rehearsed), Some(sender)) if !self.is_noticed(&rehearsed) => {
-                let entry = UnchangedEntry::new(self.position().index(), rehearsed.outcome);
-                drop(sender.send(Verdict::Unchanged(entry)));
-            }
-            (rehearsed, _) => self.next_entry = rehearsed,
-        }
-        Ok(())
-    }
-
-    fn execute_next(
-        &self,
-        proposal: Bytes,
-        base: &dyn Read,
-        databases: Databases,
-        verdict: &mut Option<oneshot::Sender<Verdict>>,
-    ) -> Result<RehearsedEntry, Stop> {
         let began = Instant::now();
-        let index = self.position().index() + 1;
+        let applied = self.position().index();
         let with_events = wants_events(&self.audience);
+        let databases = self.databases()?;
+        let base = self.store.latest();
         let mut cursor = self.cursor.clone();
-        let mut txn = self.begin(base, databases, with_events);
+        let mut txn = self.begin(&base, databases, with_events);
+        let mut unchanged = Some(unchanged);
         let run = |group: &Group, txn: &mut Txn<'_>, seed, asked: &mut bool| {
             let outcome = self.run_measured(group, txn, seed, asked)?;
-            verdict.take_if(|_| txn.has_effect());
+            unchanged.take_if(|_| txn.has_effect());
             Ok(outcome)
         };
-        let outcome = apply_proposal(index, proposal.clone(), &mut txn, &mut cursor, run)?;
-        Ok(RehearsedEntry {
+        let outcome = apply_proposal(applied + 1, proposal.clone(), &mut txn, &mut cursor, run)?;
+        let mut lookups = outcome.lookups.iter();
+        let is_noticed = outcome.reports_misses(&self.audience)
+            || lookups.any(|(origin, lookups)| cursor.concerns_peers(*origin, *lookups));
+        // A proposer that has stopped waiting has appended the entry.
+        if let Some(sender) = unchanged.filter(|sender| !is_noticed && !sender.is_closed()) {
+            drop(sender.send(UnchangedEntry::new(applied, outcome)));
+            return Ok(());
+        }
+        let changes = txn.end();
+        self.next_entry = Some(RehearsedEntry {
             proposal,
             with_events,
-            changes: txn.end(),
+            changes,
             cursor,
             outcome,
             time: began.elapsed(),
-        })
-    }
-
-    /// Whether the reads among its writes have an effect.
-    fn is_noticed(&self, rehearsed: &RehearsedEntry) -> bool {
-        let mut lookups = rehearsed.outcome.lookups.iter();
-        rehearsed.outcome.reports_misses(&self.audience)
-            || lookups.any(|(origin, lookups)| rehearsed.cursor.concerns_peers(*origin, *lookups))
+        });
+        Ok(())
     }
 
     /// Gives what executing `entry` would give.
@@ -183,10 +141,7 @@ impl Executor {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Arc;
-
     use kvd_core::level::FEATURE_LEVEL;
-    use kvd_core::storage::Store;
 
     use super::*;
     use crate::raft::entry::encode;
@@ -203,47 +158,11 @@ mod tests {
         outcomes.remove(0).applied.groups.remove(0).remove(0)
     }
 
-    fn verdict(executor: &mut Executor, proposal: Bytes, effort: Effort) -> Option<Verdict> {
-        let (sender, mut verdict) = oneshot::channel();
-        executor.rehearse(proposal, effort, sender).unwrap();
-        verdict.try_recv().ok()
-    }
-
     /// The reply, if the proposal changes nothing.
     fn rehearse(executor: &mut Executor, proposal: Bytes) -> Option<Reply> {
-        match verdict(executor, proposal, Effort::Full)? {
-            Verdict::Unchanged(mut entry) => Some(entry.batches.remove(0).remove(0)),
-            Verdict::NeedsFullEffort => panic!("it had the full effort"),
-        }
-    }
-
-    #[test]
-    fn a_brief_rehearsal_reads_neither_the_engine_nor_a_large_value() {
-        let mut executor = executor();
-        let large = format!("SET large {}", "x".repeat(40_000));
-        apply(&mut executor, proposal(1000, &large));
-        apply(&mut executor, proposal(1000, "SET n 1"));
-        let mut briefly = |line| verdict(&mut executor, proposal(1001, line), Effort::Brief);
-        assert!(matches!(briefly("SET n 2 NX"), Some(Verdict::Unchanged(_))));
-        for line in ["GETEX large", "RANDOMKEY"] {
-            assert!(
-                matches!(briefly(line), Some(Verdict::NeedsFullEffort)),
-                "{line}"
-            );
-        }
-        assert!(briefly("INCR n").is_none());
-        assert!(executor.next_entry.is_some());
-        assert_eq!(
-            apply(&mut executor, proposal(1001, "INCR n")),
-            Reply::Int(2)
-        );
-
-        executor.store().store_all().unwrap();
-        let uncached = Store::new(executor.store().engine().clone());
-        let mut executor = Executor::new(Arc::new(uncached)).unwrap();
-        apply(&mut executor, proposal(1002, "SET other 1"));
-        let stopped = verdict(&mut executor, proposal(1003, "SET n 2 NX"), Effort::Brief);
-        assert!(matches!(stopped, Some(Verdict::NeedsFullEffort)));
+        let (sender, mut verdict) = oneshot::channel();
+        executor.rehearse(proposal, sender).unwrap();
+        Some(verdict.try_recv().ok()?.batches.remove(0).remove(0))
     }
 
     #[test]
