@@ -52,8 +52,8 @@ pub const BATCH_BYTES_MAX: usize = 4 << 20;
 /// A batch of at most this many bytes may be applied by the thread that hands it over.
 const IN_PLACE_BYTES_MAX: usize = 16 << 10;
 
-/// The same for a rehearsal that will probably change nothing. It has no sync to overlap with, so this
-/// serves such pipelines a sixth faster.
+/// The largest entry that is rehearsed in place after one that has changed nothing. Such an entry has
+/// no sync to overlap with, and staying on the thread serves its pipelines a sixth faster.
 const UNCHANGED_IN_PLACE_BYTES_MAX: usize = 64 << 10;
 
 /// The state machine's handle; cheap to clone.

@@ -421,7 +421,8 @@ fn is_served(group: &Group, txn: &Txn<'_>) -> Result<bool, GroupError> {
     let Some(ownership) = txn.view().ownership()?.filter(|_| !group.is_internal()) else {
         return Ok(true);
     };
-    let (mut commands, mut args) = (group.commands(), ArgList::new());
+    let mut commands = group.commands();
+    let mut args = ArgList::new();
     while commands.next_args(&mut args)? {
         // The effects of a script have no row, and were checked when it ran.
         if let Ok(spec) = logged_row(&args)
@@ -437,7 +438,8 @@ fn is_served(group: &Group, txn: &Txn<'_>) -> Result<bool, GroupError> {
 /// script the one after the number of keys.
 pub(crate) fn prefetch(groups: &[Group], has_scripts: bool, txn: &mut Txn<'_>) {
     for groups in groups.chunk_by(|a, b| a.db == b.db) {
-        let (mut all, mut args) = (groups.iter().map(Group::commands), ArgList::new());
+        let mut all = groups.iter().map(Group::commands);
+        let mut args = ArgList::new();
         let mut commands = all.next();
         let keys = std::iter::from_fn(|| {
             loop {

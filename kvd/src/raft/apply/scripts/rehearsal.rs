@@ -232,7 +232,8 @@ impl Rehearsal<'_> {
             ),
             defers: false,
         };
-        let (mut outcome, entry_began) = (Outcome::for_batches(groups.len()), Instant::now());
+        let mut outcome = Outcome::for_batches(groups.len());
+        let entry_began = Instant::now();
         outcome.expired = cursor.begin_entry(&mut txn, index, self.header, guard.expiry_limit)?;
         prefetch(groups, true, &mut txn);
 
