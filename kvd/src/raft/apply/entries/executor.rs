@@ -3,6 +3,7 @@
 //! Replies depend only on the entry and the state, never on a clock or a random source. An engine
 //! failure stops this node. A command failure is a reply, the same on every node.
 
+mod cursor;
 mod rehearsed;
 
 use std::sync::Arc;
@@ -17,15 +18,15 @@ use kvd_core::keyspace::{
 use kvd_core::level::{DOCUMENTS_LEVEL, OPERATIONS_LEVEL, SHARDS_LEVEL};
 use kvd_core::storage::{Read, Store};
 use kvd_core::work::RunningCommand;
-use kvd_core::{crash_point, search, shards, storage};
+use kvd_core::{crash_point, shards, storage};
 use openraft::EntryPayload;
 use tokio::time::Instant;
 
+pub(crate) use self::cursor::ApplyCursor;
 use self::rehearsed::RehearsedEntry;
 pub(crate) use self::rehearsed::UnchangedEntry;
 use super::batch::{GroupError, prefetch, resets_time, run_group};
 pub use super::batch::{META_DELETE, META_DIGEST, META_SET};
-use super::history::HistoryHash;
 use super::notify::{Authored, Notifications};
 use super::outcome::{BatchOutcome, TimedOutcome};
 use crate::access::Access;
@@ -36,7 +37,7 @@ use crate::raft::apply::costs::BatchCosts;
 use crate::raft::apply::position::Position;
 use crate::raft::apply::scripts::precomputed::{Computed, Precomputed};
 use crate::raft::apply::scripts::prepared::ScriptGuard;
-use crate::raft::entry::{self, EntryHeader, Group};
+use crate::raft::entry::{self, Group};
 use crate::raft::large::LargeChanges;
 use crate::raft::steps::Sender;
 use crate::raft::types::{Applied, Entry, StoredMembership, proposal_bytes};
@@ -96,18 +97,6 @@ pub struct Executor {
     next_entry: Option<RehearsedEntry>,
     /// The entries that were applied last have changed nothing.
     pub(crate) has_changed_nothing: bool,
-}
-
-/// How far entries were applied.
-#[derive(Debug, Clone, Default)]
-pub(crate) struct ApplyCursor {
-    position: Position,
-    history: HistoryHash,
-    /// Expired keys remain after the last batch of entries.
-    due_left: bool,
-    expiry_floor: ExpiryFloor,
-    /// The index of the last entry with a timestamp; 0 before the first.
-    stamped: u64,
 }
 
 /// The result of applying one entry.
@@ -546,85 +535,6 @@ impl Executor {
             outcomes.iter().flat_map(|outcome| &outcome.authored),
         );
         Ok(())
-    }
-}
-
-impl ApplyCursor {
-    fn read(store: &Store) -> Result<Self, Stop> {
-        let mark = store.mark()?;
-        let position = Position::from_mark(&mark).map_err(|error| Stop::Entry {
-            index: mark.index,
-            reason: error.to_string(),
-        })?;
-        Ok(ApplyCursor {
-            position,
-            history: Position::history_of(&mark),
-            ..ApplyCursor::default()
-        })
-    }
-
-    pub(crate) fn at(position: Position, expiry_floor: ExpiryFloor) -> Self {
-        ApplyCursor {
-            position,
-            expiry_floor,
-            ..ApplyCursor::default()
-        }
-    }
-
-    pub(crate) fn time_ms(&self) -> u64 {
-        self.position.time_ms
-    }
-
-    /// Takes time, level and limits from the header, and removes expired keys. Returns their number.
-    pub(crate) fn begin_entry(
-        &mut self,
-        txn: &mut Txn<'_>,
-        index: u64,
-        header: EntryHeader,
-        expiry_limit: usize,
-    ) -> Result<usize, Stop> {
-        let stamp = header.stamp;
-        let position = &mut self.position;
-        // A deposed leader's clock may have been ahead; only a reset makes time fall.
-        position.time_ms = position.time_ms.max(stamp.time_ms);
-        if position.level < kvd_core::level::REMOVAL_HISTORY_LEVEL
-            && stamp.level >= kvd_core::level::REMOVAL_HISTORY_LEVEL
-        {
-            txn.create_removal_history();
-        }
-        // A leader may stamp an entry before it has applied the raise.
-        position.level = position.level.max(stamp.level);
-        if position.level >= kvd_core::level::REMOVAL_HISTORY_LEVEL {
-            txn.collect_removals();
-        }
-        txn.begin_entry(index, position.time_ms, stamp.seed);
-        txn.set_limits(stamp.limits);
-        txn.set_command_limit(header.command_limit);
-        txn.set_level(position.level);
-        let expiry = search::remove_due(txn, &self.expiry_floor, expiry_limit).map_err(stop)?;
-        txn.record_removals().map_err(stop)?;
-        self.expiry_floor = expiry.floor;
-        self.due_left = expiry.is_unfinished;
-        Ok(expiry.removed)
-    }
-
-    /// Must follow the last batch of an entry.
-    pub(crate) fn end_entry(&mut self, txn: &mut Txn<'_>) {
-        // A move may have raised it.
-        self.position.time_ms = self.position.time_ms.max(txn.replicated_ms());
-        txn.lower_expiry_floor(&mut self.expiry_floor);
-        if txn.take_resumed_expiry() {
-            self.expiry_floor = ExpiryFloor::default();
-            self.due_left = true;
-        }
-    }
-
-    fn passed(&mut self, entry: &Entry) {
-        self.position.log_id = Some(entry.log_id);
-        self.history = self.history.after(entry);
-        if matches!(entry.payload, EntryPayload::Normal(_)) {
-            self.stamped = entry.log_id.index;
-        }
     }
 }
 
