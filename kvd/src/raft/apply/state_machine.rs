@@ -247,8 +247,8 @@ impl StateMachine {
     }
 
     /// Executes `proposal` on the applied state, and keeps the result for its apply. The receiver gets
-    /// the replies if it has no effect, and otherwise an error. It runs where its apply would, so only a
-    /// sole member uses Raft's thread, and not for an entry that `may_be_long`.
+    /// the replies if it has no effect, and otherwise an error. Only a sole member runs it on Raft's
+    /// thread, and not for an entry that `may_be_long`.
     pub(crate) fn rehearse(
         &self,
         proposal: Bytes,

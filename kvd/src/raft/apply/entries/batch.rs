@@ -290,6 +290,9 @@ fn one_edit_row(args: &[&[u8]]) -> Option<&'static Spec> {
 pub(crate) type Interceptor<'i> =
     &'i mut dyn FnMut(&Call<'_>, &mut Txn<'_>) -> Result<Reply, GroupError>;
 
+/// Sees the state between a batch's commands.
+pub(crate) type Watch<'w> = &'w mut dyn FnMut(&Txn<'_>);
+
 /// Executes a batch. Also returns the time of each command that has a reply.
 pub(crate) fn run_group(
     group: &Group,
@@ -298,12 +301,25 @@ pub(crate) fn run_group(
     asked: &mut bool,
     interceptor: Option<Interceptor<'_>>,
 ) -> Result<TimedOutcome, GroupError> {
+    run_group_watched(group, txn, seed, asked, interceptor, &mut |_| {})
+}
+
+/// Like [`run_group`]. It calls `watch` before each command, unless an error would roll the whole batch
+/// back.
+pub(crate) fn run_group_watched(
+    group: &Group,
+    txn: &mut Txn<'_>,
+    seed: u64,
+    asked: &mut bool,
+    interceptor: Option<Interceptor<'_>>,
+    watch: Watch<'_>,
+) -> Result<TimedOutcome, GroupError> {
     let mut timer = CommandTimer::start(group.len());
     // An interceptor may run scripts, whose Lua counts no work.
     if interceptor.is_some() || txn.level() < WORK_LEVEL {
         timer.time_each();
     }
-    let outcome = run_commands(group, txn, seed, asked, interceptor, &mut timer)?;
+    let outcome = run_commands(group, txn, seed, asked, interceptor, watch, &mut timer)?;
     let (times, _) = timer.finish(outcome.replies().len());
     Ok((outcome, times))
 }
@@ -314,6 +330,7 @@ fn run_commands<'g>(
     seed: u64,
     asked: &mut bool,
     mut interceptor: Option<Interceptor<'_>>,
+    watch: Watch<'_>,
     timer: &mut CommandTimer<&'g [u8]>,
 ) -> Result<BatchOutcome, GroupError> {
     // An older member stops here too.
@@ -351,6 +368,9 @@ fn run_commands<'g>(
     let mut allows_runs = interceptor.is_none() && !group.is_internal();
     let mut args = ArgList::new();
     while !progress.commands.is_at_end() {
+        if group.rule() == Rule::Each {
+            watch(txn);
+        }
         if defers_rest(group, progress.replies.len(), &progress.commands, txn)? {
             txn.record_removals()?;
             return Ok(match progress.replies[..] {

@@ -25,7 +25,7 @@ use tokio::time::Instant;
 pub(crate) use self::cursor::ApplyCursor;
 use self::rehearsed::RehearsedEntry;
 pub(crate) use self::rehearsed::UnchangedEntry;
-use super::batch::{GroupError, prefetch, resets_time, run_group};
+use super::batch::{GroupError, Watch, prefetch, resets_time, run_group_watched};
 pub use super::batch::{META_DELETE, META_DIGEST, META_SET};
 use super::notify::{Authored, Notifications};
 use super::outcome::{BatchOutcome, TimedOutcome};
@@ -409,7 +409,7 @@ impl Executor {
         let mut txn = self.begin(&base, databases, with_events);
         for entry in entries {
             let outcome = apply(entry, &mut txn, &mut cursor, |group, txn, seed, asked| {
-                self.run_measured(group, txn, seed, asked)
+                self.run_measured(group, txn, seed, asked, &mut |_| {})
             })?;
             cursor.passed(entry);
             let is_last = outcome.asked || outcome.is_full;
@@ -439,15 +439,16 @@ impl Executor {
         txn: &mut Txn<'_>,
         seed: u64,
         asked: &mut bool,
+        watch: Watch<'_>,
     ) -> Result<TimedOutcome, GroupError> {
-        let (outcome, times) = run_group(group, txn, seed, asked, None)?;
+        let (outcome, times) = run_group_watched(group, txn, seed, asked, None, watch)?;
         if let Some(time) = times.total() {
             self.costs.record(group, time);
         }
         Ok((outcome, times))
     }
 
-    /// Executes the next entry with `run` in place of [`run_group`], and discards its changes.
+    /// Executes the next entry with `run` in place of [`run_group_watched`], and discards its changes.
     pub(super) fn try_out(
         &mut self,
         entry: &Entry,

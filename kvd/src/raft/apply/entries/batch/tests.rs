@@ -156,6 +156,22 @@ fn a_run_opens_its_collection_once() {
 }
 
 #[test]
+fn a_watcher_sees_an_effect_before_the_next_command_unless_it_may_be_rolled_back() {
+    let store = Store::new(Arc::new(MemoryEngine::new()));
+    apply(&store, 1, &group(Rule::Each, &["SET text a".into()]), false);
+    let commands = ["DEL absent", "SET k v", "INCR text"].map(String::from);
+    for (rule, expected) in [(Rule::Each, &[false, false, true][..]), (Rule::All, &[])] {
+        let base = store.latest();
+        let mut txn = Txn::new(&base, 2, 2000, 0, Limits::default()).unwrap();
+        let mut effects = Vec::new();
+        let mut watch = |txn: &Txn<'_>| effects.push(txn.has_effect());
+        let batch = group(rule, &commands);
+        assert!(run_group_watched(&batch, &mut txn, 0, &mut false, None, &mut watch).is_ok());
+        assert_eq!(effects, expected);
+    }
+}
+
+#[test]
 fn below_level_7_once_stores_the_errors_that_older_members_store() {
     let store = Store::new(Arc::new(MemoryEngine::new()));
     let base = store.latest();

@@ -99,9 +99,10 @@ impl Executor {
         let mut cursor = self.cursor.clone();
         let mut txn = self.begin(&base, databases, with_events);
         let mut unchanged = Some(unchanged);
+        let mut watch = |txn: &Txn<'_>| drop(unchanged.take_if(|_| txn.has_effect()));
         let run = |group: &Group, txn: &mut Txn<'_>, seed, asked: &mut bool| {
-            let outcome = self.run_measured(group, txn, seed, asked)?;
-            unchanged.take_if(|_| txn.has_effect());
+            let outcome = self.run_measured(group, txn, seed, asked, &mut watch)?;
+            watch(txn);
             Ok(outcome)
         };
         let outcome = apply_proposal(applied + 1, proposal.clone(), &mut txn, &mut cursor, run)?;
