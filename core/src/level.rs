@@ -89,6 +89,9 @@ pub const STEP_DETAILS_LEVEL: u16 = 14;
 /// The leader's response to forwarded batches has the execution times of their commands.
 pub const COMMAND_TIMES_LEVEL: u16 = 14;
 
+/// That response can say of a single batch that it was refused, or that its outcome is unknown.
+pub const MIXED_OUTCOMES_LEVEL: u16 = 14;
+
 /// A value of middle size lies in pages too, and a value's last pages fit those of a B-tree.
 pub(crate) const FITTED_PAGES_LEVEL: u16 = 14;
 

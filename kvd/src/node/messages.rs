@@ -144,8 +144,7 @@ pub(super) enum Response {
 /// What has become of a forwarded batch.
 #[derive(Debug, Clone, PartialEq)]
 pub(super) struct BatchResult {
-    /// The entry that has applied it. With 0, none has: there is an error for each command, or no reply
-    /// if it must be sent alone.
+    /// The entry that has applied it. With 0, none has, and `write::responses` defines the replies.
     pub(super) index: u64,
     pub(super) replies: Vec<Reply>,
     pub(super) times: CommandTimes,

@@ -20,14 +20,14 @@ use tokio::time::{Instant, sleep_until};
 use super::flight::FlightSlot;
 use super::job::{Job, Outcome, refuse};
 use super::queue::JobQueue;
+use super::responses::outcomes;
 use super::withdrawal::watch_forwarded;
 use crate::admission::Admission;
 use crate::env::{self, BoxFuture, Watched as _};
 use crate::metrics::command_times::CommandTimes;
-use crate::node::core::{AskError, Core, Leadership};
-use crate::node::messages::{BatchResult, Request, Response};
+use crate::node::core::{Core, Leadership};
+use crate::node::messages::{BatchResult, Request};
 use crate::outcome;
-use crate::raft::apply::entries::outcome::AppliedBatch;
 use crate::raft::entry::Group;
 use crate::raft::large::{extra_commit_time, on_worker_if_large};
 use crate::raft::{Member, NodeId};
@@ -274,33 +274,5 @@ impl Forwarder {
                 _ => this.queue.try_again(vec![job]),
             }
         })
-    }
-}
-
-/// The outcomes of the batches of a request.
-fn outcomes(request: &Request, answer: Result<Response, AskError>) -> Vec<Outcome> {
-    let Request::Forward { groups, .. } = request else {
-        unreachable!("no other request has batches");
-    };
-    let all = |outcome: fn() -> Outcome| groups.iter().map(|_| outcome()).collect();
-    match answer {
-        Ok(Response::Done(written)) if written.len() == groups.len() => written
-            .into_iter()
-            .zip(groups)
-            .map(|(mut result, group)| match result.index {
-                0 => result
-                    .replies
-                    .pop()
-                    .map_or(Outcome::SendAlone, Outcome::Rejected),
-                _ => Outcome::Done(AppliedBatch::decode(
-                    result.index,
-                    result.replies,
-                    result.times,
-                    group,
-                )),
-            })
-            .collect(),
-        Ok(Response::Refused) | Err(AskError::NotSent) => all(|| Outcome::Refused),
-        _ => all(|| Outcome::Unknown),
     }
 }

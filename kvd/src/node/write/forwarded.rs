@@ -7,16 +7,17 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use derive_new::new;
-use kvd_core::level::{CHECKED_FORWARD_LEVEL, COMMAND_TIMES_LEVEL, STEPS_LEVEL};
+use kvd_core::level::{CHECKED_FORWARD_LEVEL, MIXED_OUTCOMES_LEVEL, STEPS_LEVEL};
 use kvd_core::resp::Reply;
 use tokio::time::Instant;
 
 use super::forward::forward_patience;
 use super::job::{Job, Outcome};
 use super::queue::JobQueue;
+use super::responses::response;
 use super::withdrawal::ForwardedAttempts;
 use crate::node::core::Core;
-use crate::node::messages::{BatchResult, Response};
+use crate::node::messages::Response;
 use crate::node::peer::publish::Publisher;
 use crate::raft::NodeId;
 use crate::raft::apply::fetch::starts_with_blocking;
@@ -39,6 +40,8 @@ impl ForwardedBatches {
             groups.len() > 1 && self.core.feature_level() >= CHECKED_FORWARD_LEVEL;
         let blocks_follower =
             shares_response || !may_wait && self.core.feature_level() >= STEPS_LEVEL;
+        // If the outcomes differ, such a follower looks for each batch in its log.
+        let must_be_logged = groups.len() > 1 && self.core.feature_level() < MIXED_OUTCOMES_LEVEL;
         // The follower needs a definite answer before its own deadline.
         let deadline =
             Instant::now() + forward_patience(&self.core) - self.core.settings.write_timeout;
@@ -57,6 +60,7 @@ impl ForwardedBatches {
                 term: Some(term),
                 shares_response,
                 blocks_follower,
+                must_be_logged,
                 ..job
             });
             (outcome, commands)
@@ -64,37 +68,16 @@ impl ForwardedBatches {
         let waits: Vec<_> = groups.into_iter().map(queue).collect();
         let _registered = self.attempts.register(&jobs);
         self.queue.push_all(jobs);
-        let mut written = Vec::with_capacity(waits.len());
-        let sends_times = self.core.feature_level() >= COMMAND_TIMES_LEVEL;
-        let (mut refused, mut unknown) = (false, false);
-        // On the wire, index 0 marks a batch that is not in the log; see `forward::outcomes`.
+        let level = self.core.feature_level();
+        let mut outcomes = Vec::with_capacity(waits.len());
         for (wait, commands) in waits {
-            match wait.await {
-                Ok(Outcome::Done(batch)) => {
-                    let mut result = BatchResult::untimed(batch.index, batch.outcome.encode());
-                    if sends_times {
-                        result.times = batch.times;
-                    }
-                    written.push(result);
-                }
-                Ok(Outcome::Rejected(error)) => {
-                    written.push(BatchResult::untimed(0, vec![error; commands]))
-                }
-                Ok(Outcome::SendAlone) => written.push(BatchResult::untimed(0, Vec::new())),
-                Ok(Outcome::Refused) => refused = true,
-                Ok(Outcome::Unknown | Outcome::TimedOut) | Err(_) => unknown = true,
-            }
+            outcomes.push((wait.await.unwrap_or(Outcome::Unknown), commands));
         }
         if let Some(origin) = publishing_origin {
             // Otherwise the returned messages could overtake those of earlier scripts.
             self.publisher.flush(origin).await;
         }
-        match (unknown, refused, written.is_empty()) {
-            (false, false, _) => Response::Done(written),
-            (false, true, true) => Response::Refused,
-            // The outcomes differ between the batches. The origin resolves them from its own log.
-            _ => Response::Unknown,
-        }
+        response(outcomes, level)
     }
 
     /// Marks the ticket of a batch from `origin`. The answer is a refusal if that may be too late.

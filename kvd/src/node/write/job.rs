@@ -81,7 +81,7 @@ pub(super) struct Job {
     pub(super) blocks_follower: bool,
     /// The hold has been started again after a long wait on the leader.
     pub(super) is_renewed: bool,
-    /// It has changed nothing, but its round has failed. It is appended the next time.
+    /// It is appended even if it changes nothing, for example because its round has failed.
     pub(super) must_be_logged: bool,
     /// Set once the disk has lacked room for it.
     pub(super) room_wait: Option<Arc<RoomWait>>,

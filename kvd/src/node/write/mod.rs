@@ -29,6 +29,7 @@ mod heavy;
 mod job;
 mod pipeline;
 mod queue;
+mod responses;
 mod runner;
 mod schedule;
 mod scripts;
