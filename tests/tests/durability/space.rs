@@ -105,6 +105,27 @@ fn rewritten_keys_take_a_few_times_their_size() {
 }
 
 #[test]
+fn writes_that_change_nothing_reserve_no_space() {
+    const WRITES: usize = 1000;
+    let _shared = shared();
+    let temp = tempfile::tempdir().unwrap();
+    let mut node = on_volume(temp.path(), "redb", 1024 * MIB);
+    node.start();
+    let mut client = node.client();
+    assert_eq!(client.call(&["SET", "lock", "a"]), Reply::Ok);
+    let value = "b".repeat(PAGES.value_bytes);
+    let before = node.info_number("raft_disk_free_bytes");
+    let mut lowest = before;
+    for _ in 0..WRITES {
+        assert_eq!(client.call(&["SET", "lock", &value, "NX"]), Reply::Null);
+        lowest = lowest.min(node.info_number("raft_disk_free_bytes"));
+    }
+    // A logged write reserves several times its size.
+    let reserved = before - lowest;
+    assert!(reserved < (WRITES * value.len()) as u64, "{reserved}");
+}
+
+#[test]
 fn pops_through_a_slow_follower_get_their_jobs_while_the_log_is_purged() {
     let _shared = shared();
     let temp = tempfile::tempdir().unwrap();

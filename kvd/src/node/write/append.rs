@@ -340,9 +340,12 @@ impl Appender {
 
     /// Returns the batches that the disk has room for. The others go back to the queue if the upkeep
     /// will make room, and are refused if they need more.
-    fn with_space(&self, jobs: Vec<Job>) -> Vec<Job> {
+    fn with_space(&self, mut jobs: Vec<Job>) -> Vec<Job> {
         let bytes = jobs.iter().map(|job| job.group.bytes()).sum();
         if jobs.is_empty() || self.core.disk.admit(bytes) == SpaceVerdict::Fits {
+            for job in &mut jobs {
+                job.admitted_bytes = job.group.bytes();
+            }
             return jobs;
         }
         let mut admitted = Vec::with_capacity(jobs.len());
@@ -351,7 +354,10 @@ impl Appender {
         for mut job in jobs {
             let bytes = job.group.bytes();
             match self.core.disk.admit(bytes) {
-                SpaceVerdict::Fits => admitted.push(job),
+                SpaceVerdict::Fits => {
+                    job.admitted_bytes = bytes;
+                    admitted.push(job);
+                }
                 SpaceVerdict::Later if !Eligible::BookkeepingAndDeletions.includes(&job) => {
                     job.room_wait = Some(self.core.disk.await_room(bytes));
                     later.push(job);

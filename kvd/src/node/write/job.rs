@@ -83,6 +83,8 @@ pub(super) struct Job {
     pub(super) is_renewed: bool,
     /// It is appended even if it changes nothing, for example because its round has failed.
     pub(super) must_be_logged: bool,
+    /// What the disk guard has counted for it. A deletion on a short disk passes uncounted.
+    pub(super) admitted_bytes: usize,
     /// Set once the disk has lacked room for it.
     pub(super) room_wait: Option<Arc<RoomWait>>,
     pub(super) done: oneshot::Sender<Outcome>,
@@ -115,6 +117,7 @@ impl Job {
             blocks_follower: false,
             is_renewed: false,
             must_be_logged: false,
+            admitted_bytes: 0,
             room_wait: None,
             done,
         };

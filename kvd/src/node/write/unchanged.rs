@@ -77,11 +77,12 @@ impl UnchangedEntries {
     pub(super) fn answer(
         self: &Arc<Self>,
         term: u64,
-        jobs: Vec<Job>,
+        mut jobs: Vec<Job>,
         entry: UnchangedEntry,
         permit: AppendPermit,
     ) {
-        let bytes = jobs.iter().map(|job| job.group.bytes()).sum();
+        let take_admitted = |job: &mut Job| std::mem::take(&mut job.admitted_bytes);
+        let bytes = jobs.iter_mut().map(take_admitted).sum();
         self.core.disk.refund(bytes);
         self.core.machine.set_has_changed_nothing(true);
         let commands = jobs.iter().map(|job| job.group.len()).sum();
