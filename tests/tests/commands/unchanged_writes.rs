@@ -53,6 +53,23 @@ fn a_write_that_changes_nothing_takes_no_entry() {
 }
 
 #[test]
+fn such_writes_are_reads_again_after_many_real_writes() {
+    on_leader_and_follower(&[], |leader, node| {
+        let mut client = node.client();
+        for (pause_ms, entries_max) in [(0, 1), (50, 0)] {
+            until("the pops take no further entry", || {
+                for _ in 0..100 {
+                    client.asks("SET k v", "OK");
+                }
+                pause("the log becomes idle", Duration::from_millis(pause_ms));
+                let pop = || (0..3).for_each(|_| client.asks("RPOP empty", "nil"));
+                entries_of(leader, pop) <= entries_max
+            });
+        }
+    });
+}
+
+#[test]
 fn every_effect_takes_an_entry() {
     on_leader_and_follower(&[], |leader, node| {
         let mut client = node.client();

@@ -11,6 +11,7 @@
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 use kvd_core::lock::Locked as _;
 use tokio::time::Instant;
@@ -101,6 +102,12 @@ impl Callers {
             answered_at: history.answer.map(|answer| answer.at),
             is_backing_off: history.backoff > 0,
         }
+    }
+
+    /// How long no entry has been in flight.
+    pub(super) fn idle_for(&self) -> Duration {
+        let answer = self.history.locked().answer;
+        answer.map_or(Duration::ZERO, |answer| answer.at.elapsed())
     }
 
     /// Judges a linger for `wanted` batches, which has ended with `queued` ones.

@@ -33,6 +33,7 @@ mod responses;
 mod runner;
 mod schedule;
 mod scripts;
+mod streak;
 mod unchanged;
 mod withdrawal;
 

@@ -1,7 +1,8 @@
 //! An entry that changes nothing is a read: the leader answers it after a round, and logs nothing.
 //!
 //! While its whole log is applied, the leader executes an entry before the append. Under load it does
-//! not, since such writes then share the commits of others.
+//! not, since such writes then share the commits of others. Nor does it while one real write follows
+//! another (see `streak`).
 //!
 //! The replies are linearizable for the same reasons as a read's. Their state is committed, and has
 //! every entry that was proposed before, also one whose client has timed out. The round begins after
@@ -21,6 +22,7 @@ use super::callers::Callers;
 use super::deadlines::InFlight;
 use super::job::{Job, refuse};
 use super::queue::JobQueue;
+use super::streak::{ChangeStreak, PreviousEntry};
 use crate::admission::WorkClass;
 use crate::env::{self, Watched as _};
 use crate::node::core::Core;
@@ -39,6 +41,8 @@ pub(super) struct UnchangedEntries {
     queue: Arc<JobQueue>,
     callers: Arc<Callers>,
     in_flight: Arc<InFlight>,
+    #[new(default)]
+    streak: ChangeStreak,
 }
 
 impl UnchangedEntries {
@@ -60,8 +64,15 @@ impl UnchangedEntries {
         proposal: &Bytes,
         permit: &AppendPermit,
     ) -> Option<UnchangedEntry> {
-        let applied = self.answerable_at(jobs, permit)?;
         let machine = &self.core.machine;
+        let is_busy = self.streak.add(PreviousEntry {
+            has_changed_nothing: machine.has_changed_nothing(),
+            pause: self.callers.idle_for(),
+        });
+        if is_busy {
+            return None;
+        }
+        let applied = self.answerable_at(jobs, permit)?;
         // The entry would remove keys, and only apply fetches those from a slow engine.
         if machine.fetcher().is_some() && machine.progress().current().due_left {
             return None;
