@@ -3,7 +3,7 @@
 //! Clients that wait for their replies settle into two halves, one queueing while the other's entry
 //! commits, although an entry's fixed cost is the same at any size. So an entry *lingers* for the
 //! batches that were recently active (see `schedule`).
-//! Such clients are then served a fifth faster by one member, and up to two fifths by three.
+//! Three members then serve such clients a fifth to two fifths faster.
 //!
 //! That only delays independent clients. Their batches arrive too, but no faster after the replies than
 //! before them. So the leader backs off for a growing number of entries in two cases: a linger has

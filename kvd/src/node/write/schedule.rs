@@ -32,9 +32,6 @@ const CALLERS_MIN: usize = 4;
 /// This many connections can send again in less than a slow commit.
 const FEW_BATCHES_MAX: usize = 16;
 
-/// On a sole voter, this many commands cost about twice as much as their entry and its sync.
-const LARGE_ENTRY_COMMANDS: usize = 128;
-
 /// A linger ends once this share of the expected batches is queued.
 const ENOUGH_PERCENT: usize = 80;
 
@@ -209,10 +206,8 @@ fn linger(situation: &Situation, leader: &LeaderSituation) -> Option<Linger> {
 fn batches_to_wait_for(situation: &Situation, leader: &LeaderSituation) -> Option<usize> {
     let callers = leader.callers;
     let is_slow = situation.delays.has_slow_commits();
-    // A sole voter has no round trip to save. A large entry gains more by overlapping with its clients.
-    let is_large = situation.queue.commands.max(callers.last_commands) >= LARGE_ENTRY_COMMANDS;
-    let is_few = is_slow && callers.active <= FEW_BATCHES_MAX;
-    let is_cheap = leader.is_sole_voter && is_large && !is_few;
+    // A sole voter's entries are cheap, and usually overlap with its clients' round trips.
+    let is_cheap = leader.is_sole_voter && !(is_slow && callers.active <= FEW_BATCHES_MAX);
     // Two or three connections take turns too. If each carries many callers, a request then waits for
     // four commits: two for its connection's previous batch, and two for its own.
     let mut caller_count = callers.expected;

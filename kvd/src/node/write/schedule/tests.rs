@@ -177,19 +177,6 @@ fn a_batch_that_passes_a_delay_does_not_linger_for_the_delayed_ones() {
 }
 
 #[test]
-fn a_sole_voter_lingers_only_for_a_small_entry() {
-    for (commands, lingers) in [(10, true), (160, false)] {
-        let mut situation = on_leader();
-        situation.queue.commands = commands;
-        let leader = leader_of(&mut situation);
-        leader.is_sole_voter = true;
-        leader.callers.expected = 50;
-        let decision = decide(&situation);
-        assert_eq!(matches!(decision, Decision::Wait(_)), lingers, "{commands}");
-    }
-}
-
-#[test]
 fn two_connections_with_many_callers_share_a_slow_commit() {
     let lingers = |commands: usize, sync_time: Duration, idle: Duration| {
         let mut situation = on_leader();
