@@ -42,6 +42,7 @@ const FIELDS: Table = &[
     ("kvd_raft_pacing_seconds", "raft_pacing_seconds", "Least time between entries while writes are paced for lagging followers; otherwise 0"),
     ("kvd_raft_fault", "raft_fault", "Whether this node is hung, cut off, behind or much slower than the others"),
     ("kvd_raft_proposals_total", "raft_proposed_entries", "Entries proposed as the leader"),
+    ("kvd_raft_unchanged_entries_total", "raft_unchanged_entries", "Entries answered without logging, because they changed nothing"),
     ("kvd_raft_has_lease", "raft_has_lease", "Whether this node reads under a lease"),
     ("kvd_raft_lease_reads_total", "raft_lease_reads", "Batches of reads that ran under a lease"),
     ("kvd_raft_round_reads_total", "raft_round_reads", "Batches of reads that waited for a round trip to another member"),
