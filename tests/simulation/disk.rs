@@ -260,10 +260,13 @@ impl Journal for SimJournal {
 /// How long before its time An injected bug reports something: crashes must meet that moment.
 const EARLY_TIME: Duration = Duration::from_millis(700);
 
+/// One job in 200 stalls for at least this long.
+pub(crate) const STALL_MIN: Duration = Duration::from_millis(50);
+
 /// The duration of a sync or another worker job.
 fn latency(random: &Random) -> Duration {
     let us = match random.next() % 200 {
-        0 => 50_000 + random.next() % 300_000,
+        0 => STALL_MIN.as_micros() as u64 + random.next() % 300_000,
         1..=19 => 2000 + random.next() % 8000,
         _ => 50 + random.next() % 700,
     };

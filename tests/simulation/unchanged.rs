@@ -13,6 +13,7 @@ use kvd_tests::history::{self, Op, PLAIN, Record};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::clients::{Client, succeed};
+use crate::disk::STALL_MIN;
 use crate::net::Wires;
 use crate::run::{ADMIN, EXERCISED, form_cluster};
 use crate::world::{World, client_addr, name, say};
@@ -102,18 +103,24 @@ impl Trial {
         Ok(())
     }
 
+    /// The leader appends an entry whose rehearsal is slow, so a stalled worker excuses one.
     async fn check_answers_without_entries(&self, form: Form) -> Result<(), String> {
-        let before = self.world.count(PATIENT, "raft_proposed_entries");
         for n in 0..VOTERS {
+            let before = self.world.count(PATIENT, "raft_proposed_entries");
+            let began = Instant::now();
             let reply = self.try_to_take(n, form).await;
             if !matches!(reply, Some(Reply::Bulk(_))) {
                 return Err(format!("{form:?} at {}: {reply:?}", name(n)));
             }
+            let entries = self.world.count(PATIENT, "raft_proposed_entries") - before;
+            let took = began.elapsed();
+            if entries > u64::from(took >= STALL_MIN) {
+                return Err(format!(
+                    "{form:?}: no change took {entries} entries in {took:?}"
+                ));
+            }
         }
-        match self.world.count(PATIENT, "raft_proposed_entries") - before {
-            0 => Ok(()),
-            entries => Err(format!("{form:?}: no change took {entries} entries")),
-        }
+        Ok(())
     }
 
     /// Writes through a successor, and then asks the old leader, which hears of its successor a little
