@@ -1,82 +1,83 @@
 //! Bounds on the allocations and system calls of a request. Unlike times, they hold on any machine.
+//!
+//! A node's background work grows with the time, so a sum over many requests would measure the
+//! machine's speed. The tests count each round trip instead, and judge one that was not disturbed.
 
-use std::collections::BTreeMap;
 use std::fs;
+use std::io::{Read as _, Write as _};
+use std::os::unix::net::UnixListener;
 use std::path::Path;
 use std::process::{Command, Stdio};
 
 use kvd_tests::{Client, Node, leave_out, request, shared, text, until};
 use rustix::process::{Pid, Signal, kill_process};
 
-const REQUESTS: usize = 4800;
+const ROUND_TRIPS: usize = 1000;
 
 const GET: &[&str] = &["GET", "k"];
 const SET: &[&str] = &["SET", "k", "v"];
 const UNCHANGED: &[&str] = &["SET", "k", "v", "NX"];
 
-fn send_all(client: &mut Client, command: &[&str], depth: usize) {
-    let pipeline = request(command).repeat(depth);
-    for _ in 0..REQUESTS / depth {
-        client.send_raw(&pipeline).unwrap();
-        for _ in 0..depth {
-            assert!(!client.receive().unwrap().is_error());
-        }
+fn round_trip(client: &mut Client, command: &[&str], depth: usize) {
+    client.send_raw(&request(command).repeat(depth)).unwrap();
+    for _ in 0..depth {
+        assert!(!client.receive().unwrap().is_error());
     }
 }
 
-/// The allocations in the whole life of a node.
-fn allocations(load: impl FnOnce(&mut Client)) -> f64 {
-    let temp = tempfile::tempdir().unwrap();
-    let count = temp.path().join("allocations");
-    let mut node =
-        Node::new(temp.path(), "node0", "redb").env("FAILPOINT_ALLOCATIONS", text(&count));
-    node.start();
-    let mut client = node.client();
-    client.call(SET);
-    load(&mut client);
-    drop(client);
-    assert_eq!(node.terminate(), Some(0));
-    fs::read_to_string(count).unwrap().parse().unwrap()
+/// The round trip at the tenth percentile of the cost. The cheapest one may be too cheap, because
+/// work that follows a reply can be counted for the next round trip.
+fn undisturbed<T, K: Ord>(mut round_trips: Vec<T>, cost: impl FnMut(&T) -> K) -> T {
+    round_trips.sort_by_key(cost);
+    round_trips.swap_remove(round_trips.len() / 10)
 }
 
 #[test]
 fn a_request_needs_few_allocations() {
     let _shared = shared();
-    let idle = allocations(|_| {});
-    // A lone client's write also pays for an entry, most of it in openraft.
+    let temp = tempfile::tempdir().unwrap();
+    let path = temp.path().join("allocations");
+    let listener = UnixListener::bind(&path).unwrap();
+    let mut node =
+        Node::new(temp.path(), "node0", "redb").env("FAILPOINT_ALLOCATIONS", text(&path));
+    node.start();
+    let (mut counter, _) = listener.accept().unwrap();
+    let mut allocations = || {
+        let mut count = [0; 8];
+        counter.write_all(&[0]).unwrap();
+        counter.read_exact(&mut count).unwrap();
+        u64::from_le_bytes(count)
+    };
+    let mut client = node.client();
+    client.call(SET);
+    // The bounds are for a whole pipeline. A write also pays for an entry, mostly in openraft.
     for (command, depth, bound) in [
-        (GET, 1, 2.5),
-        (GET, 16, 0.3),
-        (SET, 1, 88.0),
-        (SET, 16, 7.0),
-        (UNCHANGED, 1, 28.0),
+        (GET, 1, 2),
+        (GET, 16, 4),
+        (SET, 1, 88),
+        (SET, 16, 112),
+        (UNCHANGED, 1, 28),
     ] {
-        let all = allocations(|client| send_all(client, command, depth));
-        let each = (all - idle) / REQUESTS as f64;
-        assert!(each <= bound, "{command:?}, {depth} at a time: {each}");
+        let mut before = allocations();
+        let mut counts = Vec::new();
+        for _ in 0..ROUND_TRIPS {
+            round_trip(&mut client, command, depth);
+            let after = allocations();
+            counts.push(after - before);
+            before = after;
+        }
+        let count = undisturbed(counts, |count| *count);
+        assert!(count <= bound, "{command:?}, {depth} at a time: {count}");
     }
 }
 
-/// The system calls of a node during `load`, by their names. `None` if they cannot be traced.
-fn system_calls(
-    node: &Node,
-    folder: &Path,
-    load: impl FnOnce(),
-) -> Option<BTreeMap<String, usize>> {
-    let table = folder.join("calls");
+/// The names of a node's system calls during `load`, in their order. `None` if they cannot be traced.
+fn system_calls(node: &Node, folder: &Path, load: impl FnOnce()) -> Option<Vec<String>> {
+    let trace = folder.join("calls");
     let messages = folder.join("messages");
     let pid = node.pid().unwrap().to_string();
     let mut strace = Command::new("strace")
-        .args([
-            "-f",
-            "-c",
-            "-U",
-            "name,calls",
-            "-o",
-            text(&table),
-            "-p",
-            &pid,
-        ])
+        .args(["-f", "-e", "raw=all", "-o", text(&trace), "-p", &pid])
         .stdin(Stdio::null())
         .stderr(fs::File::create(&messages).unwrap())
         .spawn()
@@ -92,13 +93,13 @@ fn system_calls(
     load();
     kill_process(Pid::from_child(&strace), Signal::INT).unwrap();
     strace.wait().unwrap();
-    let row = |line: &str| {
-        let (name, calls) = line.split_once(' ')?;
-        let calls = calls.trim().parse().ok()?;
-        (name != "total").then(|| (name.to_owned(), calls))
+    // A call begins as `1234 name(`. The lines of signals and of resumed calls begin otherwise.
+    let name = |line: &str| {
+        let (name, _) = line.split_whitespace().nth(1)?.split_once('(')?;
+        Some(name.to_owned())
     };
-    let table = fs::read_to_string(table).unwrap();
-    Some(table.lines().filter_map(row).collect())
+    let trace = fs::read_to_string(trace).unwrap();
+    Some(trace.lines().filter_map(name).collect())
 }
 
 /// Further threads for sockets would look for work, and wake each other.
@@ -123,16 +124,14 @@ fn a_request_needs_few_system_calls() {
     client.call(SET);
     // A wait, a receive and a send. A write adds the look, and a change its write and its sync.
     for (command, bound) in [(GET, 3), (UNCHANGED, 4), (SET, 6)] {
-        let load = || send_all(&mut client, command, 1);
+        let load = || (0..ROUND_TRIPS).for_each(|_| round_trip(&mut client, command, 1));
         let Some(calls) = system_calls(&node, temp.path(), load) else {
             return leave_out_system_calls();
         };
-        // The calls of background work, which grow with the time, stay far below one for each request.
-        let each: usize = calls
-            .values()
-            .map(|count| (count + REQUESTS / 10) / REQUESTS)
-            .sum();
-        assert!((3..=bound).contains(&each), "{command:?}: {calls:?}");
+        let round_trips: Vec<&[String]> = calls.split_inclusive(|name| name == "sendto").collect();
+        assert!(round_trips.len() >= ROUND_TRIPS, "{command:?}: {calls:?}");
+        let calls = undisturbed(round_trips, |calls| calls.len());
+        assert!((3..=bound).contains(&calls.len()), "{command:?}: {calls:?}");
     }
 }
 
@@ -164,6 +163,6 @@ fn writes_that_arrive_together_share_a_look_for_closed_connections() {
         return leave_out_system_calls();
     };
     // tokio waits with `epoll_wait`.
-    let looks = calls["epoll_pwait"];
-    assert!(looks <= ROUNDS * CLIENTS / 2, "{calls:?}");
+    let looks = calls.iter().filter(|name| *name == "epoll_pwait").count();
+    assert!((ROUNDS..=ROUNDS * CLIENTS / 2).contains(&looks), "{looks}");
 }

@@ -53,11 +53,11 @@ pub(crate) fn run(node_config: NodeConfig) -> Result<(), Failed> {
         .build()
         .map_err(Failed::no_thread)?;
     let raft_runtime = own_thread("kvd-raft")?;
+    #[cfg(feature = "failpoints")]
+    allocator::counting::start_reporting();
     let served = serve(node_config, secrets, io_runtime.handle(), raft_runtime);
     // Everything is closed, so reads that are still running can be abandoned.
     io_runtime.shutdown_background();
-    #[cfg(feature = "failpoints")]
-    allocator::counting::report();
     served
 }
 
