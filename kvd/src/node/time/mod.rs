@@ -29,6 +29,9 @@ const LOGGED_GAP_MS: u64 = 120_000;
 /// A time so close to the wall clock differs only by rounding, which clients should not see.
 const ROUNDING_MS: u64 = 2;
 
+/// How often the wall clock is read again for one poll. A clock that never stands still must not hang it.
+const REREADS_MAX: usize = 8;
+
 /// The leader's clock.
 #[derive(new)]
 pub(super) struct Timekeeper {
@@ -161,12 +164,10 @@ impl Timekeeper {
             .membership_config
             .clone();
         let membership = stored.membership();
+        let own_reading = read_wall_clock(|| self.core.env.clock.wall_ms());
         let mut poll = Poll {
             configs: membership.get_joint_config().clone(),
-            clocks: BTreeMap::from([(
-                self.core.id,
-                (self.core.env.clock.wall_ms(), Instant::now()),
-            )]),
+            clocks: BTreeMap::from([(self.core.id, own_reading)]),
         };
         let ask = |id| async move {
             let Answer::Greeting { wall_ms, .. } =
@@ -217,6 +218,22 @@ impl Poll {
     }
 }
 
+/// Returns a reading of the wall clock, and when it was taken.
+///
+/// If the thread lost its CPU between the two, replicated time would follow a clock that is slow by
+/// that pause. A second reading shows such a pause.
+fn read_wall_clock(mut wall_ms: impl FnMut() -> u64) -> (u64, Instant) {
+    let mut reading = (wall_ms(), Instant::now());
+    for _ in 0..REREADS_MAX {
+        let next_ms = wall_ms();
+        if next_ms == reading.0 {
+            break;
+        }
+        reading = (next_ms, Instant::now());
+    }
+    reading
+}
+
 /// Logs a large step, and a large gap unless it was `warned` of. Returns whether such a gap remains.
 fn log_correction(correction: Correction, warned: bool) -> bool {
     let (Correction::Stepped(ms) | Correction::Behind(ms) | Correction::Ahead(ms)) = correction;
@@ -245,4 +262,23 @@ fn log_correction(correction: Correction, warned: bool) -> bool {
         ),
     }
     true
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_reading_that_a_pause_has_outdated_is_taken_again() {
+        let mut readings = [100, 115, 130, 130].into_iter();
+        let (wall_ms, _) = read_wall_clock(|| readings.next().unwrap());
+        assert_eq!(wall_ms, 130);
+    }
+
+    #[test]
+    fn a_clock_that_differs_at_each_reading_is_still_read() {
+        let mut readings = 0..;
+        let (wall_ms, _) = read_wall_clock(|| readings.next().unwrap());
+        assert_eq!(wall_ms, REREADS_MAX as u64);
+    }
 }

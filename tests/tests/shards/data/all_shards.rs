@@ -104,7 +104,12 @@ fn rebuild(root: &Path, restore: [&str; 3]) -> [Node; 3] {
 
 /// The flag that `kvd archive find` suggests for undoing FLUSHALL.
 pub(super) fn before_flushall(archive: &str) -> String {
-    let found = done(&["archive", "find", archive, "--command=FLUSHALL"]);
+    before_first(archive, "FLUSHALL")
+}
+
+/// The flag for the last millisecond before the first entry with this command.
+fn before_first(archive: &str, command: &str) -> String {
+    let found = done(&["archive", "find", archive, "--command", command]);
     let (_, time) = found.rsplit_once("--time ").expect(&found);
     format!("--time={}", time.trim())
 }
@@ -280,13 +285,14 @@ fn a_load_has_every_key_at_each_time_around_a_move_between_skewed_clocks() {
         time_ms(&nodes[2]) > unowned_ms
     });
     // By the target's clock the slot arrives before its key was deleted, so both shards have it.
-    let shared_ms = time_ms(&nodes[1]) - 1;
     nodes[1].client().asks("DEL b", "1");
+    let deleted_ms = time_ms(&nodes[1]);
     move_slots(&nodes[1], 3300, 3300, "shard2");
-    until("that time has passed", || time_ms(&nodes[2]) > shared_ms);
+    until("that time has passed", || time_ms(&nodes[2]) > deleted_ms);
     await_archive(&nodes);
-    for time_ms in [unowned_ms, shared_ms] {
-        let time = format!("--time={}", kvd::date::iso(time_ms));
+    let unowned = format!("--time={}", kvd::date::iso(unowned_ms));
+    let shared = before_first(archive, "DEL");
+    for time in [unowned, shared] {
         // A shard may still learn of the move, and then has to archive that.
         until("the load is accepted", || {
             let output = kvd_tests::kvd(&[
