@@ -55,12 +55,18 @@ fn each<'a>(nodes: &'a [Node], hung: &'a [usize]) -> impl Iterator<Item = &'a No
     hung.iter().map(|n| &nodes[*n])
 }
 
+/// Waits until `node` has stored a value. With quick timeouts, a busy machine can cause an election,
+/// which leaves the outcome of a write unknown.
+fn await_set(node: &Node, key: &str, value: &str) {
+    until("a write succeeds", || {
+        matches!(node.client().try_call(&["SET", key, value]), Ok(Reply::Ok))
+    });
+}
+
 /// Every member writes, reads on a worker, changes a setting and answers INFO.
 fn assert_serving(nodes: &[Node]) {
     for node in nodes {
-        until("a write succeeds", || {
-            matches!(node.client().try_call(&["SET", "k", "v"]), Ok(Reply::Ok))
-        });
+        await_set(node, "k", "v");
         node.client()
             .asks("KEYS k; CONFIG SET timeout 0", "[k]; OK");
         assert!(node.info_number("memory_budget") > 0);
@@ -259,7 +265,7 @@ fn a_hung_reply_spool_refuses_only_what_does_not_fit_in_memory() {
         |node, _| node.with(&["--maxmemory=1mb"]),
         |nodes, hung| {
             let long = "x".repeat(600_000);
-            assert_eq!(nodes[0].client().call(&["SET", "long", &long]), Reply::Ok);
+            await_set(&nodes[0], "long", &long);
             let (too_long, mut clients) =
                 (["MGET", "long", "long", "long", "long", "long"], Vec::new());
             for node in each(nodes, hung) {
