@@ -32,4 +32,5 @@ mod result_limit;
 pub mod search;
 pub mod shards;
 pub mod storage;
+pub mod wire;
 pub mod work;

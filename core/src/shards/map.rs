@@ -2,8 +2,8 @@
 
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::wire::Wire;
 use crate::keyspace::{SlotRange, SlotSet};
+use crate::wire::Wire;
 use crate::wire_struct;
 
 /// Identifies a shard. Unlike its cluster id, it stays when the shard is replaced.

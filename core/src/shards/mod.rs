@@ -26,13 +26,13 @@ mod membership;
 mod model;
 mod moves;
 mod replacement;
+mod requests;
 mod state;
 mod step;
 mod stock;
 mod succession;
 #[cfg(test)]
 mod tests;
-pub mod wire;
 
 pub use self::copy::{Chunk, Copier, survey};
 pub use self::evidence::stand_in_map;

@@ -10,12 +10,12 @@
 //! The phase and range of the move are in the table of databases, where a flush can change them.
 
 use super::doubts::Doubts;
-use super::wire::Wire;
 use super::{Map, Outcome, Shard, ShardId};
 use crate::keyspace::{self, Ownership, Phase, SlotRange, SlotSet, SlotState, Txn, View};
 use crate::level::HISTORY_LEVEL;
 use crate::resp::refusal;
 use crate::search::upkeep::discard_dropped;
+use crate::wire::Wire;
 use crate::wire_struct;
 
 const STATE_KEY: &str = "shards:state";

@@ -1,10 +1,10 @@
 //! The copies of slots that a cluster has, and how old they are.
 
 use super::map::joined;
-use super::wire::Wire;
 use super::{Outcome, Run, ShardId, ShardState, survey};
 use crate::command::replicated::ingest::has_keys;
 use crate::keyspace::{Phase, SlotRange, SlotSet, View};
+use crate::wire::Wire;
 use crate::wire_struct;
 
 /// Orders the copies of a slot: the greater is the newer. An owner's copy has twice its epoch.

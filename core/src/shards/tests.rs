@@ -7,13 +7,13 @@ use std::sync::Arc;
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 
-use super::wire::Wire as _;
 use super::*;
 use crate::command::{self, Call};
 use crate::keyspace::{Limits, Phase, SlotRange, SlotUse, Txn, Verdict, View, slot, snapshot};
 use crate::resp::Reply;
 use crate::storage::fixtures::mark;
 use crate::storage::{MemoryEngine, Store};
+use crate::wire::Wire as _;
 
 const B: u16 = 3300;
 const LOW: SlotRange = SlotRange {

@@ -4,7 +4,7 @@ use std::io;
 use std::sync::Arc;
 
 use kvd_core::pubsub::Message;
-use kvd_core::shards::wire::Wire;
+use kvd_core::wire::Wire;
 use tokio::sync::oneshot;
 
 use super::inbox::Push;

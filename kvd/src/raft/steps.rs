@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use kvd_core::command::data::wait_queue::Queue;
-use kvd_core::shards::wire::Wire as _;
+use kvd_core::wire::Wire as _;
 use kvd_core::wire_struct;
 
 use super::codec::Malformed;

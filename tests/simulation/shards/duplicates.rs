@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use kvd::env::{Net, Random, Stream};
 use kvd_core::shards::Step;
-use kvd_core::shards::wire::Wire as _;
+use kvd_core::wire::Wire as _;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::time::{sleep, timeout};
 

@@ -6,8 +6,8 @@ use std::rc::Rc;
 use crate::command::{self, Call};
 use crate::keyspace::{Limits, SlotRange, SlotUse, Txn, View};
 use crate::shards::label::Excerpt;
-use crate::shards::wire::Wire as _;
 use crate::shards::{Chunk, Copier, Holdings, Running, ShardState, Step, Stock, libraries_digest};
+use crate::wire::Wire as _;
 
 /// The slots move in two halves. Each has one key, to which every write appends its number.
 pub(super) const HALVES: [(SlotRange, &str); 2] = [

@@ -7,8 +7,8 @@ use kvd_core::command::Failure;
 use kvd_core::keyspace::Phase;
 use kvd_core::level::SHARDS_LEVEL;
 use kvd_core::resp::{Reply, refusal};
-use kvd_core::shards::wire::{Appended, Wire as _};
 use kvd_core::shards::{self, Copier, Definitions, MoveId, Shard, Step, Stock, libraries_digest};
+use kvd_core::wire::{Appended, Wire as _};
 use tokio::time::timeout;
 
 use super::link::{Call, Capacity, Contents, DefaultLogin, Depth, Description, Question, Standing};

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 use kvd_core::command::replicated::acl::{DEFAULT_USER, PasswordHash, User, Users};
 use kvd_core::lock::Locked as _;
-use kvd_core::shards::wire::Wire as _;
 use kvd_core::shards::{Shard, libraries_digest};
+use kvd_core::wire::Wire as _;
 use sha2::{Digest as _, Sha256};
 
 use super::ShardNode;

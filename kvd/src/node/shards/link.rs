@@ -13,8 +13,8 @@ use kvd_core::command::session::shard::Request as Command;
 use kvd_core::level::HISTORY_LEVEL;
 use kvd_core::lock::Locked as _;
 use kvd_core::resp::{Reply, refusal};
-use kvd_core::shards::wire::{Appended, Wire};
 use kvd_core::shards::{Definitions, Holdings, Map, Member, Shard, ShardId, Step, Stock};
+use kvd_core::wire::{Appended, Wire};
 use kvd_core::{wire_enum, wire_struct};
 use tokio::time::{Instant, sleep, timeout_at};
 

@@ -23,8 +23,8 @@ use derive_new::new;
 use kvd_core::command::Failure;
 use kvd_core::keyspace::View;
 use kvd_core::resp::{Reply, refusal};
-use kvd_core::shards::wire::Wire as _;
 use kvd_core::shards::{Chunk, Copier, Member, Step};
+use kvd_core::wire::Wire as _;
 use tokio::time::{Instant, timeout};
 
 use self::digests::DigestCache;

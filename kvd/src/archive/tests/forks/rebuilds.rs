@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 
 use kvd_core::level::HISTORY_LEVEL;
-use kvd_core::shards::wire::Wire as _;
 use kvd_core::shards::{Definitions, Map, Shard, Step};
+use kvd_core::wire::Wire as _;
 
 use super::{Cluster, Leader, World, restore, state_of};
 use crate::archive::{Moment, RunningSet};

@@ -10,8 +10,9 @@ use kvd_core::keyspace::{Failure, Step, Txn};
 use kvd_core::level::{DOCUMENTS_LEVEL, STEP_DETAILS_LEVEL, STEPS_LEVEL, WORK_LEVEL};
 use kvd_core::resp::{Reply, refusal};
 use kvd_core::search::StepScope;
-use kvd_core::shards::{self, wire::Wire as _};
+use kvd_core::shards;
 use kvd_core::storage;
+use kvd_core::wire::Wire as _;
 
 use super::conditions;
 use super::deferral::{defers_rest, defers_whole, may_end};

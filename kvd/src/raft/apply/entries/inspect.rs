@@ -5,7 +5,7 @@ use kvd_core::command::{self, Call};
 use kvd_core::keyspace::{Db, Txn};
 use kvd_core::resp::Reply;
 use kvd_core::shards::Step;
-use kvd_core::shards::wire::Wire as _;
+use kvd_core::wire::Wire as _;
 use openraft::EntryPayload;
 
 use super::batch::{GroupError, META_SHARD, resets_time, run_command, run_group};

@@ -1,4 +1,4 @@
-//! The encoding of shard state, steps and messages.
+//! The encoding of new records and messages, such as the state and the steps of a shard.
 //!
 //! Numbers are varints, except 128-bit ones, which are 16 bytes little-endian. Text, bytes and lists
 //! begin with their length, an optional value with 0 or 1, and an enum with its tag. A struct is its
@@ -6,7 +6,6 @@
 
 use bytes::Bytes;
 
-use crate::command::session::shard::{Addition, MoveRequest, Replacement, Request, Writes};
 use crate::keyspace::collection::{put_sized, put_varint, sized, varint};
 use crate::keyspace::{Db, Phase, SlotRange, SlotSet};
 
@@ -32,13 +31,13 @@ pub trait Wire: Sized {
 #[macro_export]
 macro_rules! wire_struct {
     ($name:ident { $($field:ident),* $(,)? }) => {
-        impl $crate::shards::wire::Wire for $name {
+        impl $crate::wire::Wire for $name {
             fn put(&self, out: &mut Vec<u8>) {
-                $($crate::shards::wire::Wire::put(&self.$field, out);)*
+                $($crate::wire::Wire::put(&self.$field, out);)*
             }
 
             fn take(input: &mut &[u8]) -> Option<Self> {
-                Some($name { $($field: $crate::shards::wire::Wire::take(input)?),* })
+                Some($name { $($field: $crate::wire::Wire::take(input)?),* })
             }
         }
     };
@@ -48,12 +47,12 @@ macro_rules! wire_struct {
 #[macro_export]
 macro_rules! wire_enum {
     ($name:ident { $($tag:literal => $variant:ident $(($($field:ident),*))?),* $(,)? }) => {
-        impl $crate::shards::wire::Wire for $name {
+        impl $crate::wire::Wire for $name {
             fn put(&self, out: &mut Vec<u8>) {
                 match self {
                     $($name::$variant $(($($field),*))? => {
                         out.push($tag);
-                        $($($crate::shards::wire::Wire::put($field, out);)*)?
+                        $($($crate::wire::Wire::put($field, out);)*)?
                     })*
                 }
             }
@@ -61,7 +60,7 @@ macro_rules! wire_enum {
             fn take(input: &mut &[u8]) -> Option<Self> {
                 match input.split_off_first()? {
                     $($tag => {
-                        $($(let $field = $crate::shards::wire::Wire::take(input)?;)*)?
+                        $($(let $field = $crate::wire::Wire::take(input)?;)*)?
                         Some($name::$variant $(($($field),*))?)
                     })*
                     _ => None,
@@ -230,69 +229,5 @@ impl Wire for Phase {
 
     fn take(input: &mut &[u8]) -> Option<Self> {
         Phase::from_code(u64::take(input)?)
-    }
-}
-
-// A follower passes SHARD commands on to its leader.
-wire_enum!(Request {
-    1 => Status,
-    2 => Sync,
-    3 => Add(addition),
-    4 => Move(request),
-    5 => Measure(range),
-    6 => Remove(name),
-    7 => Replace(replacement),
-    8 => Claim(range),
-    9 => Reserve(token, time_ms),
-    10 => Pause(token, time_ms),
-});
-wire_struct!(Addition {
-    raft_addr,
-    name,
-    is_check
-});
-wire_enum!(Writes { 1 => Keep, 2 => Discard });
-
-impl Wire for MoveRequest {
-    fn put(&self, out: &mut Vec<u8>) {
-        self.range.put(out);
-        self.to.put(out);
-        self.bytes_max.put(out);
-        self.is_forced.put(out);
-        self.token.put(out);
-        self.is_check.put(out);
-        Appended(self.may_drop_login.then_some(true)).put(out);
-    }
-
-    fn take(input: &mut &[u8]) -> Option<Self> {
-        Some(MoveRequest {
-            range: Wire::take(input)?,
-            to: Wire::take(input)?,
-            bytes_max: Wire::take(input)?,
-            is_forced: Wire::take(input)?,
-            token: Wire::take(input)?,
-            is_check: Wire::take(input)?,
-            may_drop_login: Appended::take(input)?.0.unwrap_or(false),
-        })
-    }
-}
-
-impl Wire for Replacement {
-    fn put(&self, out: &mut Vec<u8>) {
-        self.name.put(out);
-        self.contacts.put(out);
-        self.gone.put(out);
-        self.is_check.put(out);
-        Appended(self.writes).put(out);
-    }
-
-    fn take(input: &mut &[u8]) -> Option<Self> {
-        Some(Replacement {
-            name: Wire::take(input)?,
-            contacts: Wire::take(input)?,
-            gone: Wire::take(input)?,
-            is_check: Wire::take(input)?,
-            writes: Appended::take(input)?.0,
-        })
     }
 }
