@@ -4,8 +4,9 @@
 //! `log_append_before=7*off->return` kills the process on the eighth pass. Without the cargo
 //! feature `failpoints` they compile to nothing.
 //!
-//! The same build can inject one of the bugs in `PLANTS`, which the simulation must find. It also has
-//! hold points, at which it waits for a test.
+//! The same build can inject one of the bugs in `PLANTS`, which the simulation or the chaos test must
+//! find. A process takes its name from the variable `PLANT`. The build also has hold points, at which
+//! it waits for a test.
 
 #[cfg(feature = "failpoints")]
 pub mod holds;
@@ -120,6 +121,12 @@ mod points {
         "served_undecided",
         // The source of a move accepts writes to slots that it has frozen.
         "written_frozen",
+        // Apply evicts a key that has been written since it was chosen.
+        "evicted_stale_victim",
+        // Eviction ignores the prefixes.
+        "evicted_protected_key",
+        // The count of the evictable keys misses some removals.
+        "drifting_count",
         // A restarted voter forgets its promise.
         "forgotten_promise",
         // A sidelined voter votes in spite of its promise.
@@ -146,7 +153,7 @@ mod points {
         "any_promise",
     ];
 
-    static PLANTED: OnceLock<&'static str> = OnceLock::new();
+    static PLANTED: OnceLock<Option<&'static str>> = OnceLock::new();
 
     /// Injects a bug for the life of this process.
     ///
@@ -155,12 +162,16 @@ mod points {
     /// The bug is unknown, or one is already injected.
     pub fn plant(name: &'static str) {
         assert!(is_a_plant(name), "no bug is called {name}");
-        assert!(PLANTED.set(name).is_ok(), "one bug at a time");
+        assert!(PLANTED.set(Some(name)).is_ok(), "one bug at a time");
     }
 
     /// Whether this bug is injected; see `planted!`.
     pub fn has_plant(name: &str) -> bool {
-        PLANTED.get().is_some_and(|planted| *planted == name)
+        let from_variable = || {
+            let told = std::env::var("PLANT").ok()?;
+            PLANTS.iter().copied().find(|known| *known == told)
+        };
+        *PLANTED.get_or_init(from_variable) == Some(name)
     }
 
     /// Whether this is the name of an injectable bug.

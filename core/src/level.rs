@@ -95,6 +95,9 @@ pub const MIXED_OUTCOMES_LEVEL: u16 = 14;
 /// A value of middle size lies in pages too, and a value's last pages fit those of a B-tree.
 pub(crate) const FITTED_PAGES_LEVEL: u16 = 14;
 
+/// The leader can log a rule for eviction, and the keys that it evicts.
+pub const EVICTION_LEVEL: u16 = 14;
+
 /// A release of Redis whose behaviour kvd follows.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Redis {

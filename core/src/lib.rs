@@ -19,6 +19,7 @@ mod bits;
 pub mod command;
 pub mod command_limit;
 mod compat;
+pub mod eviction;
 pub mod hex;
 pub mod json;
 pub mod keyspace;

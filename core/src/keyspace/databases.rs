@@ -181,7 +181,7 @@ impl Databases {
     }
 
     /// The spaces of the databases in use and the hidden ones, in ascending order.
-    pub(super) fn live_spaces(&self) -> Vec<u32> {
+    pub(crate) fn live_spaces(&self) -> Vec<u32> {
         let mut ids: Vec<u32> = self.in_use().map(|db| self[db].id()).collect();
         ids.extend(self.imports.hidden_spaces());
         ids.sort_unstable();

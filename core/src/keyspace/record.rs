@@ -288,6 +288,12 @@ pub(super) fn decode(record: &[u8]) -> storage::Result<(Header, &[u8])> {
     decode_known(record).ok_or_else(|| corruption("a record has an unknown type, flag or length"))
 }
 
+/// A record's metadata, and the total size of its pages.
+#[inline]
+pub(crate) fn describe_record(record: &[u8]) -> storage::Result<(RecordMeta, u64)> {
+    decode(record).map(|(header, _)| (header.meta, header.page_bytes))
+}
+
 /// The key of the first page, if the record is that of a string or document with pages.
 pub(super) fn first_page_key(record: &[u8]) -> Option<storage::ShortKey> {
     let (header, _) = decode_known(record)?;

@@ -14,6 +14,7 @@ mod run;
 mod slots;
 
 use std::cell::Cell;
+use std::sync::Arc;
 
 use bytes::Bytes;
 
@@ -28,7 +29,7 @@ use super::record::{State, Version};
 use super::source::Source;
 use super::view::{Lookups, View};
 use super::watch::History;
-use super::{Databases, Db, Failure, Limits, What, encoding, record, watch};
+use super::{Databases, Db, Failure, Limits, ReadStamps, What, encoding, record, watch};
 use crate::command_limit::CommandLimit;
 use crate::level::SWAP_HISTORY_LEVEL;
 use crate::storage::{Memtable, Read, Undo};
@@ -91,6 +92,10 @@ pub struct Txn<'a> {
     touched: Vec<(Db, Box<[u8]>)>,
     /// See [`Self::take_lookups`].
     lookups: Lookups,
+    /// See [`Self::record_reads`].
+    reads: Option<Arc<ReadStamps>>,
+    /// See [`Finished::evicted`].
+    evicted: u64,
     /// See [`Self::begin_sender`].
     sender_events: Vec<usize>,
     room: Room,
@@ -134,6 +139,8 @@ pub struct Finished {
     pub events: Vec<Event>,
     /// A flush was executed, even if it changed nothing.
     pub flushed: bool,
+    /// The number of keys that were evicted.
+    pub evicted: u64,
     /// The index of the last entry before the transaction. A rewritten record whose version is not
     /// newer has changed only its encoding.
     base_index: u64,
@@ -221,6 +228,8 @@ impl<'a> Txn<'a> {
             overdue_rows: Vec::new(),
             touched: Vec::new(),
             lookups: Lookups::default(),
+            reads: None,
+            evicted: 0,
             sender_events: Vec::new(),
             room: Room::UNLIMITED,
             is_past_room: false,
@@ -271,6 +280,12 @@ impl<'a> Txn<'a> {
     #[doc(hidden)]
     pub fn take_lookups(&mut self) -> Lookups {
         std::mem::take(&mut self.lookups)
+    }
+
+    /// Records in `reads` the keys that its commands read.
+    #[doc(hidden)]
+    pub fn record_reads(&mut self, reads: Option<Arc<ReadStamps>>) {
+        self.reads = reads;
     }
 
     /// Starts collecting keyspace events.
@@ -378,6 +393,7 @@ impl<'a> Txn<'a> {
         )
         .at_level(self.level())
         .with_command_limit(self.command_limit)
+        .recording_reads(self.reads.as_deref())
     }
 
     /// The log index of the entry.
@@ -573,6 +589,7 @@ impl<'a> Txn<'a> {
         Finished {
             memtable: self.layer,
             flushed: self.flushed,
+            evicted: self.evicted,
             base_index: self.base_index,
             databases: self.databases,
             events: self.events.unwrap_or_default(),

@@ -14,7 +14,7 @@ use bytes::Bytes;
 use super::encoding::Place;
 use super::record::{Header, Kind, RecordMeta, State, Version};
 use super::source::Source;
-use super::{Databases, Db, Failure, KEY_BYTES_MAX, corruption, encoding, record};
+use super::{Databases, Db, Failure, KEY_BYTES_MAX, ReadStamps, corruption, encoding, record};
 use crate::command_limit::CommandLimit;
 use crate::level::{FEATURE_LEVEL, Redis};
 use crate::storage::{self, Flow, Read, between, continue_if};
@@ -50,6 +50,8 @@ pub struct View<'a> {
     command_limit: CommandLimit,
     met_due: Cell<bool>,
     lookups: Cell<Lookups>,
+    /// Present while eviction needs to know the reads.
+    reads: Option<&'a ReadStamps>,
 }
 
 impl<'a> View<'a> {
@@ -127,6 +129,7 @@ impl<'a> View<'a> {
             db,
             level: self.level,
             command_limit: self.command_limit,
+            reads: self.reads,
             ..Self::of(
                 self.source,
                 databases.state(db),
@@ -163,6 +166,7 @@ impl<'a> View<'a> {
             command_limit: CommandLimit::FIXED,
             met_due: Cell::new(false),
             lookups: Cell::default(),
+            reads: None,
         }
     }
 
@@ -196,6 +200,13 @@ impl<'a> View<'a> {
             command_limit,
             ..self
         }
+    }
+
+    /// Records in `reads` the keys whose values are read through this view.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn recording_reads(self, reads: Option<&'a ReadStamps>) -> Self {
+        View { reads, ..self }
     }
 
     #[doc(hidden)]
@@ -279,7 +290,12 @@ impl<'a> View<'a> {
     ///
     /// An engine error.
     pub fn meta(&self, key: &[u8]) -> Result<Option<RecordMeta>, Failure> {
-        self.record(key, &mut |header, _| header.meta)
+        self.look_up(key, &mut |header, _| header.meta)
+    }
+
+    /// As [`Self::exists`], but it counts as a use of the key.
+    pub(crate) fn touch(&self, key: &[u8]) -> Result<bool, Failure> {
+        Ok(self.record(key, &mut |_, _| ())?.is_some())
     }
 
     /// The type of `key`.
@@ -434,8 +450,24 @@ impl<'a> View<'a> {
         self.lookups.set(earlier);
     }
 
-    /// As [`Self::peek`], counted as a hit or miss.
+    /// As [`Self::look_up`], and a use of the key.
+    #[inline]
     pub(super) fn record<T>(
+        &self,
+        key: &[u8],
+        f: &mut dyn FnMut(&Header, &[u8]) -> T,
+    ) -> Result<Option<T>, Failure> {
+        let found = self.look_up(key, f)?;
+        if let Some(reads) = self.reads
+            && found.is_some()
+        {
+            reads.record(self.state.epoch, key);
+        }
+        Ok(found)
+    }
+
+    /// As [`Self::peek`], counted as a hit or miss.
+    fn look_up<T>(
         &self,
         key: &[u8],
         f: &mut dyn FnMut(&Header, &[u8]) -> T,

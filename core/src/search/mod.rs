@@ -46,5 +46,5 @@ pub use query::fuzz::fuzz_queries;
 pub use refill::PendingRefill;
 pub(crate) use results::search;
 pub(crate) use rows::aggregate;
-pub(crate) use upkeep::follow;
+pub(crate) use upkeep::{EXPIRY_WORK, follow};
 pub use upkeep::{Expiry, IndexBacklog, StepScope, remove_due};

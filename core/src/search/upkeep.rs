@@ -31,8 +31,8 @@ const VISITS_PER_WORK: usize = 8;
 pub(super) const STEP_WORK: usize = 40_000;
 
 /// An entry removes no more expired keys after this much work. It exceeds what its commands may do,
-/// so that expiry keeps up.
-const EXPIRY_WORK: usize = 200_000;
+/// so that expiry keeps up. A batch of evictions has the same bound.
+pub(crate) const EXPIRY_WORK: usize = 200_000;
 
 /// The most documents that a fill takes from one scan, and a deletion from its index.
 pub(super) const DOCUMENTS_PER_ROUND: usize = 64;

@@ -8,6 +8,7 @@ use super::{
     libraries_digest,
 };
 use crate::command::replicated::once;
+use crate::eviction::{Scope, StoredRule};
 use crate::keyspace::{Phase, SlotRange, Txn};
 use crate::level::HISTORY_LEVEL;
 use crate::resp::{Reply, refusal};
@@ -152,6 +153,24 @@ impl ShardState {
         };
         self.set_phase(Some((Phase::Importing, range)));
         self.hide(Some(range));
+        Ok(())
+    }
+
+    /// Makes sure that the keys outside the prefixes of the source's `scope` are as safe here.
+    pub(super) fn protect(&self, scope: Scope, txn: &mut Txn<'_>) -> Outcome {
+        let own = StoredRule::read(&txn.view())?;
+        match own {
+            Some(own) if !own.scope.prefixes.exceed(&scope.prefixes) => {}
+            Some(own) if own.limit_bytes.is_some() => {
+                return refusal(format!(
+                    "ERR {} may evict keys that the source's cache-prefixes protect; set the same on \
+                     every shard",
+                    self.own().name
+                ));
+            }
+            // The guard then holds a later start with wider prefixes.
+            _ => StoredRule::turned_off(scope).write(txn),
+        }
         Ok(())
     }
 

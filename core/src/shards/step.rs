@@ -5,6 +5,7 @@ use super::{
     ShardState, evidence, membership, replacement,
 };
 use crate::command::Failure;
+use crate::eviction::Scope;
 use crate::keyspace::{SlotRange, Txn};
 use crate::resp::Reply;
 use crate::{storage, wire_enum, wire_struct};
@@ -75,6 +76,9 @@ pub enum Step {
     Displace(ShardId, Map, bool),
     /// Ends that fence.
     Release,
+
+    /// Tells a target the source's `cache-prefixes`, before `Prepare`. It needs `EVICTION_LEVEL`.
+    Protect(MoveId, Scope),
 }
 
 wire_struct!(MoveId { source, number });
@@ -103,6 +107,7 @@ wire_enum!(Step {
     21 => Witness(from, map, closed),
     22 => Displace(id, map, is_blank),
     23 => Release,
+    24 => Protect(id, scope),
 });
 
 impl Step {
@@ -156,6 +161,7 @@ impl Step {
             Step::Prepare(id, range, epoch, libraries) => {
                 state.prepare(id, range, epoch, libraries, txn).map(ok)
             }
+            Step::Protect(_, scope) => state.protect(scope, txn).map(ok),
             Step::Freeze(number) => state.freeze(number).map(ok),
             Step::Load(id, number, chunk) => state.load(id, number, &chunk, txn).map(ok),
             Step::Ready(id, chunks) => state.ready(id, chunks).map(ok),

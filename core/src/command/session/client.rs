@@ -282,8 +282,7 @@ fn yes_or_no(value: &[u8], yes: &str, no: &str) -> Result<bool, Reply> {
     keyword(value, &[(yes, true), (no, false)]).ok_or_else(syntax_error)
 }
 
-/// NO-EVICT and NO-TOUCH only show in CLIENT LIST: kvd neither evicts clients nor records access
-/// times.
+/// NO-EVICT only shows in CLIENT LIST, since kvd evicts no clients.
 fn client_no(args: &[&[u8]]) -> Answer {
     yes_or_no(args[2], "ON", "OFF")?;
     ok(Reply::Ok)

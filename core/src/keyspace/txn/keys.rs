@@ -6,7 +6,7 @@ use super::records::Value;
 use super::{Expire, Txn};
 use crate::keyspace::collection::damaged;
 use crate::keyspace::encoding::{self, Place};
-use crate::keyspace::record::{Header, Kind, Layout};
+use crate::keyspace::record::{Header, Kind, Layout, RecordMeta};
 use crate::keyspace::types::pieces::ValuePieces;
 use crate::keyspace::{Db, Failure, What};
 use crate::level::PAGED_VALUES_LEVEL;
@@ -82,6 +82,22 @@ impl Txn<'_> {
         Work::Read.count(inline.map_or(0, |old| old.meta.payload_len));
         self.remove(place, key, old);
         Ok(old.is_some_and(|old| !old.due(self.replicated_ms)))
+    }
+
+    /// Evicts `key` if it exists and `may_go`. That is no client's write, and is never rolled back.
+    pub(crate) fn evict(
+        &mut self,
+        key: &[u8],
+        may_go: impl FnOnce(&RecordMeta) -> bool,
+    ) -> Result<(), Failure> {
+        let place = Place::of(key);
+        let old = self.old(place, key)?;
+        if old.is_some_and(|old| !old.due(self.replicated_ms) && may_go(&old.meta)) {
+            self.unwatched(|txn| txn.remove(place, key, old));
+            self.tell("evicted", key);
+            self.evicted += 1;
+        }
+        Ok(())
     }
 
     /// Sets the expiry of `key`, in milliseconds since the Unix epoch, or clears it with `None`.

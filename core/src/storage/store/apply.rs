@@ -22,6 +22,9 @@ const VERSION_BYTES_MIN: usize = 64;
 const EXCLUSIVE_CHANGES_MAX: usize = 4096;
 const EXCLUSIVE_BYTES_MAX: usize = 4 << 20;
 
+/// Sees each counted key's old value with the sign -1, and its new value with the sign 1.
+type ChangeObserver<'o> = &'o mut dyn FnMut(&[u8], &[u8], i64);
+
 impl Store {
     /// Makes a memtable and its mark visible, and returns its size in bytes. Only the apply thread
     /// may call this.
@@ -30,6 +33,16 @@ impl Store {
     ///
     /// The engine's own failure; nothing was applied then.
     pub fn apply(&self, layer: Memtable, mark: Mark) -> Result<usize> {
+        self.apply_observed(layer, mark, None)
+    }
+
+    /// As [`Self::apply`]. The key counts need the old values anyway, so `observer` costs no read.
+    pub(crate) fn apply_observed(
+        &self,
+        layer: Memtable,
+        mark: Mark,
+        observer: Option<ChangeObserver<'_>>,
+    ) -> Result<usize> {
         let applied = layer.len();
         let (mut points, counts) = self.without_ranges(layer)?.into_parts();
         let point_bytes = points.bytes();
@@ -37,7 +50,7 @@ impl Store {
             .iter()
             .any(|count| points.get(&count.number).is_some());
         let before = self.current();
-        let (mut changes, added) = self.changes_of(&mut points, &counts, &before)?;
+        let (mut changes, added) = self.changes_of(&mut points, &counts, &before, observer)?;
         let mut numbers = self.counts_after(&counts, &added)?;
         for (key, number) in &mut numbers {
             let change = Change {
@@ -92,7 +105,13 @@ impl Store {
         points: &'m mut Points,
         counts: &[KeyCount],
         before: &Snapshot,
+        mut observer: Option<ChangeObserver<'_>>,
     ) -> Result<(Vec<Change<'m>>, Vec<i64>)> {
+        let mut observe = |key: &[u8], value: Option<&[u8]>, sign| {
+            if let Some((observer, value)) = observer.as_mut().zip(value) {
+                observer(key, value, sign);
+            }
+        };
         let table = &before.table;
         let mut added = vec![0; counts.len()];
         let mut changes = Vec::with_capacity(points.len() + counts.len());
@@ -100,9 +119,14 @@ impl Store {
         let mut unknown = Vec::new();
         for (key, value) in points.iter_mut() {
             let hash = table.hash(key);
-            let known = table.peek(hash, key, before.sequence(), |old| old.value().is_some());
+            let count = counts.iter().position(|of| key.starts_with(&of.prefix));
+            let known = table.peek(hash, key, before.sequence(), |old| {
+                observe(key, count.and(old.value()), -1);
+                old.value().is_some()
+            });
             let is_new = known.is_none() && before.excludes(hash);
-            if let Some(count) = counts.iter().position(|of| key.starts_with(&of.prefix)) {
+            if let Some(count) = count {
+                observe(key, value.as_deref().map(|value| &value[..]), 1);
                 added[count] += i64::from(value.is_some()) - i64::from(known == Some(true));
                 if known.is_none() && !is_new {
                     unknown.push((head_of(key), count, changes.len()));
@@ -119,7 +143,8 @@ impl Store {
         unknown.sort_unstable();
         for (_, count, at) in unknown {
             let change = &mut changes[at];
-            change.is_new = !self.shared.get(&*self.engine, change.key, &mut |_| {})?;
+            let mut see_old = |old: &[u8]| observe(change.key, Some(old), -1);
+            change.is_new = !self.shared.get(&*self.engine, change.key, &mut see_old)?;
             added[count] -= i64::from(!change.is_new);
         }
         Ok((changes, added))

@@ -44,7 +44,7 @@ pub(crate) const ROWS: &[Spec] = &Group::Generic.rows([
             "key [key ...]",
             "Returns how many of these keys exist",
         ),
-    Spec::read("touch", -2, exists)
+    Spec::read("touch", -2, touch)
         .access(KeyFlags::INSPECT)
         .keys(1, -1, 1)
         .flags(FAST)
@@ -104,11 +104,19 @@ fn del(call: &Call<'_>, txn: &mut Txn<'_>) -> Answer {
     Ok(Reply::Int(deleted))
 }
 
-/// EXISTS and TOUCH: a key that is named twice counts twice.
+/// A key that is named twice counts twice.
 fn exists(call: &Call<'_>, view: &View<'_>) -> Answer {
     let mut found = 0;
     for key in &call.args[1..] {
         found += i64::from(view.exists(key)?);
+    }
+    Ok(Reply::Int(found))
+}
+
+fn touch(call: &Call<'_>, view: &View<'_>) -> Answer {
+    let mut found = 0;
+    for key in &call.args[1..] {
+        found += i64::from(view.touch(key)?);
     }
     Ok(Reply::Int(found))
 }

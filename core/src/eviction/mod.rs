@@ -1,0 +1,23 @@
+//! Eviction: which keys may go, how much they take, which go first, and their removal.
+//!
+//! Only the [`StoredRule`] and the removal of [`Victim`]s are replicated behaviour. The count and the
+//! choice are each member's own, and apply reads neither.
+//!
+//! | part | job |
+//! | --- | --- |
+//! | `rule` | the policies, the prefixes, and the rule that is in force |
+//! | `meter` | counts the bytes of the evictable keys, and walks over them |
+//! | `chooser` | picks the oldest keys of that walk |
+//! | `victims` | their encoding, and their removal at apply |
+
+mod chooser;
+mod meter;
+mod rule;
+#[cfg(test)]
+mod tests;
+mod victims;
+
+pub use self::chooser::{Chooser, Chosen};
+pub use self::meter::{CacheMeter, Candidate, Census, WalkStep};
+pub use self::rule::{Pause, Policy, Prefixes, RULE_KEY, Scope, StoredRule};
+pub use self::victims::{Victim, evict};
