@@ -8,6 +8,7 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, bail};
 
 use crate::template::Template;
+use crate::usage::field;
 
 /// The reply timeout. It is long because JOIN waits until the new member is caught up.
 const TIMEOUT: Duration = Duration::from_secs(120);
@@ -97,21 +98,32 @@ impl Client {
         mut commands: impl Iterator<Item = String>,
         depth: usize,
     ) -> Result<()> {
-        loop {
-            let (mut request, mut sent) = (Vec::new(), 0);
-            for command in commands.by_ref().take(depth) {
-                let args: Vec<&[u8]> = command.split(' ').map(str::as_bytes).collect();
-                put(&mut request, args);
-                sent += 1;
-            }
-            if sent == 0 {
-                return Ok(());
-            }
-            self.stream.get_mut().write_all(&request)?;
-            for _ in 0..sent {
-                self.answer()?;
-            }
+        while !self.call_all(commands.by_ref().take(depth))?.is_empty() {}
+        Ok(())
+    }
+
+    /// Sends commands in one pipeline, and returns their replies. Spaces separate their arguments.
+    pub(crate) fn call_all(
+        &mut self,
+        commands: impl Iterator<Item = String>,
+    ) -> Result<Vec<Option<String>>> {
+        let mut request = Vec::new();
+        let mut sent = 0;
+        for command in commands {
+            let args: Vec<&[u8]> = command.split(' ').map(str::as_bytes).collect();
+            put(&mut request, args);
+            sent += 1;
         }
+        self.stream.get_mut().write_all(&request)?;
+        (0..sent).map(|_| self.answer()).collect()
+    }
+
+    /// A number in this section of INFO.
+    pub(crate) fn info_number(&mut self, section: &str, name: &str) -> Result<u64> {
+        let info = self.call(&["INFO", section])?.unwrap_or_default();
+        field(&info, &format!("{name}:"))
+            .and_then(|text| text.parse().ok())
+            .with_context(|| format!("INFO has no number {name}"))
     }
 
     fn answer(&mut self) -> Result<Option<String>> {

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use anyhow::Result;
 
 use crate::methods::{
-    budget, cloud, cold, costs, distant, documents, engine_share, engines, heavy, import,
+    budget, cloud, cold, costs, distant, documents, engine_share, engines, eviction, heavy, import,
     large_reply, larger, latency, many_keys, memory, overload, queue, rates, ready, restore,
     shards, size,
 };
@@ -90,6 +90,7 @@ fn measure(row: &Row, pool: &mut Pool, setup: &Setup) -> Result<Outcome> {
         Method::Rebalance(members, figure) => shards::rebalance(row, members, figure, setup),
         Method::ShardsCpu => shards::cpu(row, setup),
         Method::Documents(figure) => documents::measure(row, figure, setup),
+        Method::Eviction(figure) => eviction::measure(row, figure, setup),
         Method::Costs(kind, baseline) => costs::measure(row, kind, baseline, setup),
         Method::Import => import::measure(row, setup),
     }

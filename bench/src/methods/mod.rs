@@ -9,6 +9,7 @@ pub(crate) mod distant;
 pub(crate) mod documents;
 pub(crate) mod engine_share;
 pub(crate) mod engines;
+pub(crate) mod eviction;
 pub(crate) mod heavy;
 pub(crate) mod import;
 pub(crate) mod large_reply;

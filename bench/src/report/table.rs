@@ -2,6 +2,7 @@
 
 use super::{Outcome, Report, costs, distant, engines, release};
 use crate::methods::distant::Distant;
+use crate::methods::eviction;
 use crate::rows::{self, Goal, Method, Row};
 use crate::sample::geometric_mean;
 
@@ -87,6 +88,7 @@ fn result(outcome: &Outcome) -> String {
             Method::Memory
                 | Method::Resident(_)
                 | Method::Budget(_)
+                | Method::Eviction(eviction::Figure::Memory)
                 | Method::Larger(_)
                 | Method::Distant(Distant::Commits(..))
         )

@@ -7,6 +7,7 @@ mod data_types;
 mod distant;
 mod documents;
 mod engines;
+mod eviction;
 mod release;
 mod shards;
 mod strings;
@@ -55,6 +56,7 @@ pub(crate) const SETS: &[(&str, &[Row])] = &[
     ("operations", strings::OPERATIONS),
     ("shards", shards::ROWS),
     ("documents", documents::ROWS),
+    ("eviction", eviction::ROWS),
     ("costs", COSTS),
     ("cliffs", costs::CLIFFS),
     ("values", costs::VALUES),
@@ -147,6 +149,8 @@ pub(crate) enum Method {
     Costs(Costs, Spec),
     /// A figure of search indexes.
     Documents(methods::documents::Figure),
+    /// A figure of a cache that evicts.
+    Eviction(methods::eviction::Figure),
 }
 
 /// What is measured on the large data set, besides rates.
@@ -318,6 +322,7 @@ impl Method {
             Method::Rates(rates) => Some(rates.theirs.0.kind),
             Method::Latency | Method::Tail(_) => Some(Spec::ETCD3.kind),
             Method::Memory => Some(Spec::PEER.kind),
+            Method::Eviction(figure) => figure.needs_peer().then_some(Spec::PEER.kind),
             Method::Resident(baseline)
             | Method::Many(_, baseline)
             | Method::Cloud(_, _, baseline)
@@ -407,7 +412,8 @@ mod tests {
         for row in all() {
             let changed = row.against_baseline_build();
             let peer_is_left = changed.method.baseline().is_some_and(Kind::is_peer);
-            assert_eq!(peer_is_left, row.id == "memory", "{}", row.id);
+            let keeps_peer = row.id == "memory" || row.against == "peer's LRU";
+            assert_eq!(peer_is_left, keeps_peer, "{}", row.id);
             if let (Method::Rates(before), Method::Rates(after)) = (row.method, changed.method) {
                 let expected = match before.theirs.0.kind.is_peer() {
                     true => (before.ours.0.of_baseline_build(), before.ours.1.requests),

@@ -81,6 +81,13 @@ impl Kvd {
         Ok(follower.context("one node has no followers")?.1)
     }
 
+    /// `kill -9` of the leader, which then no longer counts as one of its nodes.
+    pub(crate) fn kill_leader(&mut self) -> Result<()> {
+        let leader = self.leader_index()?;
+        self.nodes.remove(leader).kill();
+        Ok(())
+    }
+
     fn leader_index(&self) -> Result<usize> {
         until("there is a leader", POLL_INTERVAL, || {
             for (n, node) in self.nodes.iter().enumerate() {

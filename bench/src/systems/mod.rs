@@ -18,7 +18,7 @@ use self::etcd::Etcd;
 pub(crate) use self::kvd::{Kvd, Node};
 pub(crate) use self::pool::Pool;
 pub(crate) use self::redis::Redis;
-pub(crate) use self::spec::{Kind, Profile, Spec};
+pub(crate) use self::spec::{CacheLimits, Kind, Profile, Spec};
 use crate::cleanup::RunDir;
 use crate::load::driver::Schedule;
 use crate::load::pace::Pace;

@@ -65,6 +65,39 @@ pub(crate) enum Profile {
     Backups,
     /// `--read-level lease`.
     Lease,
+    /// `--maxmemory-policy allkeys-lru`.
+    Cache(CacheLimits),
+}
+
+/// The settings of a cache, beside its policy.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct CacheLimits {
+    /// `--max-cache-bytes`.
+    pub limit_bytes: u64,
+    /// `--cache-prefixes`.
+    pub prefix: Option<&'static str>,
+    /// `--maxmemory`.
+    pub budget_mib: Option<u64>,
+}
+
+impl CacheLimits {
+    pub(crate) fn of(limit_bytes: u64) -> Self {
+        CacheLimits {
+            limit_bytes,
+            prefix: None,
+            budget_mib: None,
+        }
+    }
+
+    fn flags(self) -> Vec<String> {
+        let mut flags = vec![
+            "--maxmemory-policy=allkeys-lru".to_owned(),
+            format!("--max-cache-bytes={}", self.limit_bytes),
+        ];
+        flags.extend(self.prefix.map(|text| format!("--cache-prefixes={text}")));
+        flags.extend(self.budget_mib.map(|mib| format!("--maxmemory={mib}mb")));
+        flags
+    }
 }
 
 impl Spec {
@@ -139,6 +172,7 @@ impl Spec {
         };
         match self.kind {
             Kind::Kvd(1, Profile::Archive) => format!("{kvd}, {engine}, archiving"),
+            Kind::Kvd(1, Profile::Cache(_)) => format!("{kvd}, {engine}, evicting"),
             Kind::Kvd(1, _) => format!("{kvd}, {engine}"),
             Kind::Kvd(nodes, Profile::Lease) => format!("{kvd}, {engine}, {nodes} nodes, lease"),
             Kind::Kvd(nodes, _) => format!("{kvd}, {engine}, {nodes} nodes"),
@@ -177,6 +211,7 @@ impl Profile {
             Profile::Backups => vec![format!("--backup-dir={}/backups", setup.dir.display())],
             Profile::LogLimit(bytes) => vec![format!("--max-log-bytes={bytes}")],
             Profile::Lease => vec!["--read-level=lease".to_owned()],
+            Profile::Cache(limits) => limits.flags(),
             Profile::Tls => {
                 certificates::create(&setup.dir)?;
                 let dir = setup.dir.display();
