@@ -5,53 +5,25 @@
 //! end, the lap is therefore the count of that moment, although no view has lasted longer than a step.
 //!
 //! The first lap gives the total, which apply keeps up from then on. Later laps find victims, and
-//! each one checks the total.
+//! each one checks the total. A lap also fills a [`Roster`] in that way, if the keys fit into one. The
+//! hand then walks over the roster, until the keys outgrow it.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
-use super::Scope;
-use crate::keyspace::encoding::{self, Place, RECORD};
-use crate::keyspace::{Databases, Db, Failure, RecordMeta, corruption, describe_record};
+use super::roster::{self, Roster, Row};
+use super::scan::{Position, scan_step, weigh};
+use super::{Candidate, Scope};
+use crate::keyspace::encoding::Place;
+use crate::keyspace::{Databases, Failure};
 use crate::lock::Locked as _;
-use crate::storage::{self, Flow, Mark, Memtable, Range, Read, Store};
+use crate::storage::{self, Mark, Memtable, Store};
 
-/// What a key counts beside its name and its record, so that the sum is near Redis's memory.
-const KEY_OVERHEAD_BYTES: u64 = 48;
-
-/// A step ends after this many records or bytes, which take a millisecond or two.
-const STEP_RECORDS: usize = 4096;
-const STEP_BYTES: usize = 4 << 20;
+/// A step over the roster makes apply wait, so it visits only this many rows.
+const STEP_ROWS: usize = 1024;
 
 /// A step that meets more changes is repeated, so that a hung read takes bounded memory.
-const PENDING_CHANGES_MAX: usize = 1 << 20;
-
-/// A record's position in the walk. All records of one position are visited in one step.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum Position {
-    At { space: u32, place: Place },
-    End,
-}
-
-impl Position {
-    fn first_of(space: u32) -> Self {
-        Position::At {
-            space,
-            place: Place::first_of(0),
-        }
-    }
-}
-
-/// A key that may be evicted.
-pub struct Candidate<'a> {
-    /// `None` in the hidden spaces of an import.
-    pub db: Option<Db>,
-    pub space: u32,
-    pub key: &'a [u8],
-    pub meta: RecordMeta,
-    /// What it adds to the count.
-    pub bytes: u64,
-}
+const PENDING_CHANGES_MAX: usize = 1 << 17;
 
 /// How a step of the hand has ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -84,11 +56,49 @@ struct Counting {
     /// The records before the hand.
     lap: SpaceBytes,
     hand: Position,
-    /// During a step: the changes from the hand on that its view lacks.
-    pending: Option<Vec<(u32, Place, i64)>>,
-    /// `None` before the first apply.
-    live_spaces: Option<Vec<u32>>,
+    /// During a step over the store: the changes from the hand on that its view lacks.
+    pending: Option<Vec<Change>>,
+    /// `None` before the first apply or step.
+    databases: Option<Databases>,
     has_restarted: bool,
+    /// It has the keys before the hand, or all if it is complete. `None` if they do not fit.
+    roster: Option<Roster>,
+    is_roster_complete: bool,
+    roster_bytes_max: usize,
+    /// The memory that a roster would need for the keys that this lap has found in the store.
+    lap_roster_bytes: usize,
+}
+
+/// A key that has come or gone.
+struct Change {
+    space: u32,
+    place: Place,
+    /// Negative if it has gone.
+    bytes: i64,
+    /// Present if it has come while there is a roster.
+    row: Option<Row>,
+}
+
+impl Change {
+    fn of(candidate: &Candidate<'_>, sign: i64, has_roster: bool) -> Self {
+        Change {
+            space: candidate.space,
+            place: candidate.place,
+            bytes: sign * candidate.bytes as i64,
+            row: (has_roster && sign > 0).then(|| Row {
+                key: candidate.key.into(),
+                meta: candidate.meta,
+                bytes: candidate.bytes,
+            }),
+        }
+    }
+
+    fn position(&self) -> Position {
+        Position::At {
+            space: self.space,
+            place: self.place,
+        }
+    }
 }
 
 impl CacheMeter {
@@ -105,16 +115,24 @@ impl CacheMeter {
     }
 
     /// Begins to count the keys in `scope`, or stops counting. It may wait for an apply.
-    pub fn set_scope(&self, scope: Option<Scope>) {
+    pub fn set_scope(&self, scope: Option<Scope>, roster_bytes_max: usize) {
         let mut counting = self.counting.locked();
-        *counting = scope.map(|scope| Counting::new(Arc::new(scope)));
+        *counting = scope.map(|scope| Counting::new(Arc::new(scope), roster_bytes_max));
         *self.total.locked() = None;
+    }
+
+    /// Changes the memory that the roster may take. It may wait for an apply.
+    pub fn set_roster_bytes_max(&self, bytes: usize) {
+        if let Some(counting) = self.counting.locked().as_mut() {
+            counting.roster_bytes_max = bytes;
+            counting.trim();
+        }
     }
 
     /// Must follow a replacement of the store's contents.
     pub fn restart(&self) {
         let mut counting = self.counting.locked();
-        *counting = counting.take().map(|old| Counting::new(old.scope));
+        *counting = (counting.take()).map(|old| Counting::new(old.scope, old.roster_bytes_max));
         *self.total.locked() = None;
     }
 
@@ -130,21 +148,22 @@ impl CacheMeter {
         let Some(counting) = counting.as_mut() else {
             return store.apply(memtable, mark);
         };
-        let mut observe = |key: &[u8], record: &[u8], sign| counting.add(key, record, sign);
+        let mut observe = |key: &[u8], record: &[u8], sign| counting.observe(key, record, sign);
         let bytes = store.apply_observed(memtable, mark, Some(&mut observe))?;
-        counting.live_spaces = Some(databases.live_spaces());
-        counting.drop_flushed();
+        counting.databases = Some(*databases);
+        counting.trim();
         self.publish(counting);
         Ok(bytes)
     }
 
-    /// Moves the hand by one step, and shows `visit` the candidates that it passes.
+    /// Moves the hand by one step, and shows `visit` the candidates that it passes. `visit` may run
+    /// while apply waits.
     pub fn walk(
         &self,
         store: &Store,
         visit: &mut dyn FnMut(&Candidate<'_>),
     ) -> Result<WalkStep, Failure> {
-        let (view, scope, from) = {
+        let (view, scope, from, has_roster) = {
             let mut counting = self.counting.locked();
             let Some(counting) = counting.as_mut() else {
                 return Ok(WalkStep::Restarted);
@@ -152,19 +171,43 @@ impl CacheMeter {
             if std::mem::take(&mut counting.has_restarted) {
                 return Ok(WalkStep::Restarted);
             }
+            if let Some(next) = counting.walk_roster(visit) {
+                let step = counting.move_hand(next);
+                self.publish(counting);
+                return Ok(step);
+            }
             let view = store.try_read()?;
             counting.begin_step();
-            (view, counting.scope.clone(), counting.hand)
+            let has_roster = counting.roster.is_some();
+            (view, counting.scope.clone(), counting.hand, has_roster)
         };
-        let scanned = scan(&view, &scope, from, visit);
+        let mut found = Vec::new();
+        let mut roster_bytes = 0;
+        let scanned = Databases::read(&view).map_err(Failure::from);
+        let scanned = scanned.and_then(|databases| {
+            let next = scan_step(&view, &databases, &scope, from, &mut |candidate| {
+                found.push(Change::of(candidate, 1, has_roster));
+                roster_bytes += roster::memory_for(candidate.key);
+                visit(candidate);
+            })?;
+            Ok((databases, next))
+        });
         drop(view);
         let mut counting = self.counting.locked();
         let pending = counting.as_mut().and_then(|it| it.pending.take());
-        let (Some(counting), Some(pending), scanned) = (counting.as_mut(), pending, scanned?)
-        else {
+        let (databases, next) = scanned?;
+        let Some((counting, pending)) = counting.as_mut().zip(pending) else {
             return Ok(WalkStep::InLap);
         };
-        let step = counting.end_step(&scanned, &pending);
+        let passed = pending.into_iter().filter(|it| it.position() < next);
+        for change in found.into_iter().chain(passed) {
+            *counting.lap.entry(change.space).or_default() += change.bytes;
+            counting.change_roster(change);
+        }
+        counting.lap_roster_bytes += roster_bytes;
+        counting.databases.get_or_insert(databases);
+        counting.trim();
+        let step = counting.move_hand(next);
         self.publish(counting);
         Ok(step)
     }
@@ -176,47 +219,106 @@ impl CacheMeter {
 }
 
 impl Counting {
-    fn new(scope: Arc<Scope>) -> Self {
+    fn new(scope: Arc<Scope>, roster_bytes_max: usize) -> Self {
         Counting {
             scope,
             total: None,
             lap: SpaceBytes::new(),
             hand: Position::first_of(0),
             pending: None,
-            live_spaces: None,
+            databases: None,
             has_restarted: true,
+            roster: (roster_bytes_max > 0).then(Roster::default),
+            is_roster_complete: false,
+            roster_bytes_max,
+            lap_roster_bytes: 0,
         }
     }
 
     /// Counts a record that has come (`sign` 1) or gone (-1).
-    fn add(&mut self, engine_key: &[u8], record: &[u8], sign: i64) {
-        // The next lap reports a record that cannot be decoded.
-        let Ok((space, place, Some((_, bytes)))) = weigh(&self.scope, engine_key, record) else {
+    fn observe(&mut self, engine_key: &[u8], record: &[u8], sign: i64) {
+        // A read of the key reports a record that cannot be decoded.
+        let Ok((_, Some(candidate))) = weigh(&self.scope, engine_key, record) else {
             return;
         };
-        if sign < 0 && bytes.is_multiple_of(2) && planted!("drifting_count") {
-            return;
+        let change = Change::of(&candidate, sign, self.roster.is_some());
+        let is_lost = sign < 0 && candidate.bytes.is_multiple_of(2) && planted!("drifting_count");
+        if let Some(total) = self.total.as_mut().filter(|_| !is_lost) {
+            *total.entry(change.space).or_default() += change.bytes;
         }
-        let bytes = sign * bytes as i64;
-        if let Some(total) = &mut self.total {
-            *total.entry(space).or_default() += bytes;
+        let is_passed = change.position() < self.hand;
+        if is_passed && !is_lost {
+            *self.lap.entry(change.space).or_default() += change.bytes;
         }
-        if (Position::At { space, place }) < self.hand {
-            *self.lap.entry(space).or_default() += bytes;
+        if is_passed || self.is_roster_complete {
+            self.change_roster(change);
         } else if let Some(pending) = &mut self.pending {
-            pending.push((space, place, bytes));
+            pending.push(change);
             self.pending
                 .take_if(|pending| pending.len() > PENDING_CHANGES_MAX);
         }
     }
 
-    fn drop_flushed(&mut self) {
-        let Some(live) = &self.live_spaces else {
+    fn change_roster(&mut self, change: Change) {
+        let Some(roster) = &mut self.roster else {
             return;
         };
-        for spaces in self.total.iter_mut().chain([&mut self.lap]) {
-            spaces.retain(|space, _| live.contains(space));
+        let Some(row) = change.row else {
+            return roster.remove(change.space, change.place);
+        };
+        if !roster.insert(change.space, change.place, row) {
+            self.drop_roster();
         }
+    }
+
+    fn drop_roster(&mut self) {
+        self.roster = None;
+        self.is_roster_complete = false;
+        // This lap has not measured all keys, so it must not start the next roster.
+        self.lap_roster_bytes += self.roster_bytes_max;
+    }
+
+    /// Drops the keys of flushed spaces, and a roster that has grown too large.
+    fn trim(&mut self) {
+        if let Some(live) = self.databases.as_ref().map(Databases::live_spaces) {
+            for spaces in self.total.iter_mut().chain([&mut self.lap]) {
+                spaces.retain(|space, _| live.contains(space));
+            }
+            if let Some(roster) = &mut self.roster {
+                roster.keep_spaces(&live);
+            }
+        }
+        if self.roster.as_ref().map(Roster::memory_bytes) > Some(self.roster_bytes_max) {
+            self.drop_roster();
+        }
+    }
+
+    /// Takes a step over the roster if that is complete, and returns where the next step begins.
+    fn walk_roster(&mut self, visit: &mut dyn FnMut(&Candidate<'_>)) -> Option<Position> {
+        let roster = self.roster.as_ref().filter(|_| self.is_roster_complete)?;
+        let (databases, Position::At { space, place }) = (self.databases.as_ref()?, self.hand)
+        else {
+            return None;
+        };
+        let mut rows = roster.rows_from(space, place);
+        for (space, place, row) in rows.by_ref().take(STEP_ROWS) {
+            *self.lap.entry(space).or_default() += row.bytes as i64;
+            visit(&Candidate {
+                db: databases.with_space(space),
+                space,
+                place,
+                key: &row.key,
+                meta: row.meta,
+                bytes: row.bytes,
+            });
+        }
+        let next = rows.next();
+        Some(
+            next.map_or(Position::End, |(space, place, _)| Position::At {
+                space,
+                place,
+            }),
+        )
     }
 
     /// The hand skips the databases that have no candidate.
@@ -229,138 +331,22 @@ impl Counting {
         self.pending = Some(Vec::new());
     }
 
-    fn end_step(&mut self, scanned: &Scanned, pending: &[(u32, Place, i64)]) -> WalkStep {
-        *self.lap.entry(scanned.space).or_default() += scanned.bytes as i64;
-        for &(space, place, bytes) in pending {
-            if (Position::At { space, place }) < scanned.next {
-                *self.lap.entry(space).or_default() += bytes;
-            }
-        }
-        self.drop_flushed();
-        self.hand = scanned.next;
-        if self.hand != Position::End {
+    fn move_hand(&mut self, next: Position) -> WalkStep {
+        if next != Position::End {
+            self.hand = next;
             return WalkStep::InLap;
         }
         self.hand = Position::first_of(0);
+        self.is_roster_complete = self.roster.is_some();
+        // A tenth is left for growth, so that a new roster is not dropped at once.
+        if std::mem::take(&mut self.lap_roster_bytes) < self.roster_bytes_max / 10 * 9 {
+            self.roster.get_or_insert_default();
+        }
         let lap = std::mem::take(&mut self.lap);
         let drift_bytes = (self.total.as_ref()).map_or(0, |total| sum(total) - sum(&lap));
         self.total = Some(lap);
         WalkStep::LapEnded { drift_bytes }
     }
-}
-
-/// Counts the keys of a scope that is not in force yet. Writes between its steps make it inexact.
-pub struct Census {
-    scope: Scope,
-    next: Position,
-    /// The count so far.
-    pub bytes: u64,
-}
-
-impl Census {
-    pub fn new(scope: Scope) -> Self {
-        Census {
-            scope,
-            next: Position::first_of(0),
-            bytes: 0,
-        }
-    }
-
-    pub fn is_complete(&self) -> bool {
-        self.next == Position::End
-    }
-
-    pub fn step(&mut self, store: &Store) -> Result<(), Failure> {
-        let scanned = scan(&store.try_read()?, &self.scope, self.next, &mut |_| {})?;
-        self.bytes += scanned.bytes;
-        self.next = scanned.next;
-        Ok(())
-    }
-}
-
-/// What one step has found in one space.
-struct Scanned {
-    space: u32,
-    bytes: u64,
-    next: Position,
-}
-
-fn scan(
-    read: &dyn Read,
-    scope: &Scope,
-    from: Position,
-    visit: &mut dyn FnMut(&Candidate<'_>),
-) -> Result<Scanned, Failure> {
-    let databases = Databases::read(read)?;
-    let spaces = databases.live_spaces().into_iter();
-    let mut starts = spaces.filter_map(|space| match from.max(Position::first_of(space)) {
-        Position::At { space: at, place } if at == space => Some((space, place)),
-        _ => None,
-    });
-    let Some((space, first_place)) = starts.next() else {
-        return Ok(Scanned {
-            space: 0,
-            bytes: 0,
-            next: Position::End,
-        });
-    };
-    let mut scanned = Scanned {
-        space,
-        bytes: 0,
-        next: (starts.next()).map_or(Position::End, |(space, _)| Position::first_of(space)),
-    };
-    let db = databases.with_space(space);
-    let first_key = encoding::record_from(space, first_place);
-    let end_key = encoding::epoch_from(RECORD, space.checked_add(1));
-    let range = Range {
-        from: first_key.as_slice(),
-        to: Some(end_key.as_slice()),
-        reverse: false,
-    };
-    let mut records = 0;
-    let mut read_bytes = 0;
-    let mut last_place = first_place;
-    let mut failure = None;
-    read.scan(range, &mut |engine_key, record| {
-        let (_, place, candidate) = match weigh(scope, engine_key, record) {
-            Ok(weighed) => weighed,
-            Err(error) => {
-                failure = Some(error);
-                return Flow::Stop;
-            }
-        };
-        if (records >= STEP_RECORDS || read_bytes >= STEP_BYTES) && place != last_place {
-            scanned.next = Position::At { space, place };
-            return Flow::Stop;
-        }
-        records += 1;
-        read_bytes += engine_key.len() + record.len();
-        last_place = place;
-        if let Some((meta, bytes)) = candidate {
-            scanned.bytes += bytes;
-            visit(&Candidate {
-                db,
-                space,
-                key: &engine_key[first_key.as_slice().len()..],
-                meta,
-                bytes,
-            });
-        }
-        Flow::Continue
-    })?;
-    failure.map_or(Ok(scanned), |error| Err(error.into()))
-}
-
-/// A record's space and place, and its metadata and counted bytes if it is in `scope`.
-type Weighed = (u32, Place, Option<(RecordMeta, u64)>);
-
-fn weigh(scope: &Scope, engine_key: &[u8], record: &[u8]) -> storage::Result<Weighed> {
-    let (space, place, key) = encoding::split_record(engine_key)
-        .ok_or_else(|| corruption("the key of a record is too short"))?;
-    let (meta, page_bytes) = describe_record(record)?;
-    let bytes = KEY_OVERHEAD_BYTES + (key.len() + record.len()) as u64 + page_bytes;
-    let counted = scope.includes(key, &meta).then_some((meta, bytes));
-    Ok((space, place, counted))
 }
 
 fn sum(spaces: &SpaceBytes) -> i64 {

@@ -106,6 +106,13 @@ impl Prefixes {
         }
         (self.sorted.iter()).any(|prefix| !other.cover(prefix.as_bytes()))
     }
+
+    /// Whether storing these in the place of `stored` would protect more keys, and expose none.
+    pub fn are_narrower_than(&self, stored: Option<&StoredRule>) -> bool {
+        let all = Prefixes::default();
+        let stored = stored.map_or(&all, |rule| &rule.scope.prefixes);
+        self != stored && !self.exceed(stored)
+    }
 }
 
 /// The keys that may be evicted, and their order.
@@ -122,6 +129,12 @@ impl Scope {
     pub fn includes(&self, key: &[u8], meta: &RecordMeta) -> bool {
         (meta.expires_at_ms.is_some() || !self.policy.needs_ttl())
             && (self.prefixes.cover(key) || planted!("evicted_protected_key"))
+    }
+
+    /// Whether this includes a key that `other` does not.
+    pub fn exceeds(&self, other: &Scope) -> bool {
+        self.prefixes.exceed(&other.prefixes)
+            || other.policy.needs_ttl() && !self.policy.needs_ttl()
     }
 }
 
@@ -150,6 +163,10 @@ impl StoredRule {
             limit_bytes: None,
             imports: 0,
         }
+    }
+
+    pub fn is_on(&self) -> bool {
+        self.limit_bytes.is_some()
     }
 
     /// `None` if eviction has never been on.

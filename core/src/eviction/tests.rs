@@ -47,7 +47,7 @@ impl Member {
             index: 0.into(),
             scope: scope.clone(),
         };
-        member.meter.set_scope(Some(scope.clone()));
+        member.meter.set_scope(Some(scope.clone()), 0);
         let rule = StoredRule {
             scope,
             limit_bytes: Some(1),
@@ -210,14 +210,29 @@ fn the_count_is_exact_although_keys_change_during_the_steps_of_its_laps() {
             };
             member.entry(|txn| drop(txn.in_database(db, |txn| run(txn, &line))));
         };
-        for lap in 0..4 {
+        // The second lap fills a roster, and the next three walk over it, until the last drops it.
+        member.meter.set_roster_bytes_max(10 << 20);
+        for lap in 0..6 {
+            let walks_roster = (2..=4).contains(&lap);
             let mut visits = 0;
-            member.lap(&mut |_| {
-                visits += 1;
-                if visits % 20 == 0 {
-                    change();
+            loop {
+                let mut visit = |_: &Candidate<'_>| {
+                    visits += 1;
+                    // Apply waits for a step over the roster.
+                    if visits % 20 == 0 && !walks_roster {
+                        change();
+                    }
+                };
+                let step = member.meter.walk(&member.store, &mut visit).unwrap();
+                (0..20).for_each(|_| change());
+                if let WalkStep::LapEnded { drift_bytes } = step {
+                    assert_eq!(drift_bytes, 0);
+                    break;
                 }
-            });
+                if lap == 4 {
+                    member.meter.set_roster_bytes_max(1000);
+                }
+            }
             // Old values then come from the engine.
             while lap % 2 == 0 && member.store.store_some(u64::MAX).unwrap() > 0 {}
             change();
@@ -227,6 +242,32 @@ fn the_count_is_exact_although_keys_change_during_the_steps_of_its_laps() {
         member.says("FLUSHALL");
         assert_eq!(member.meter.used_bytes(&member.scope), Some(0));
     }
+}
+
+#[test]
+fn a_lap_over_a_roster_passes_no_protected_key() {
+    let member = Member::new(scope(Policy::AllKeysLru, &["c"]));
+    member.meter.set_roster_bytes_max(100_000);
+    member.fill("SET job# value", 0..10_000);
+    member.fill("SET c# value", 0..100);
+    let steps_of_third_lap = || {
+        member.lap(&mut |_| {});
+        member.lap(&mut |_| {});
+        let steps = std::iter::repeat_with(|| member.meter.walk(&member.store, &mut |_| {}));
+        1 + (steps.take_while(|step| matches!(step, Ok(WalkStep::InLap)))).count()
+    };
+    assert_eq!(steps_of_third_lap(), 1);
+    member.fill("SET c# value", 100..1000);
+    assert_eq!(steps_of_third_lap(), 3);
+    member.fill("DEL c#", 100..1000);
+    member.lap(&mut |_| {});
+    assert_eq!(steps_of_third_lap(), 1);
+
+    member.fill("SET c# value", 0..50);
+    let limit_bytes = member.true_bytes() * 3 / 4;
+    member.shrink(&mut Chooser::new(Policy::AllKeysLru), limit_bytes);
+    assert!(member.true_bytes() <= limit_bytes);
+    assert!((0..50).all(|number| member.has(&format!("c{number}"))));
 }
 
 #[test]

@@ -8,7 +8,7 @@ use super::{
     libraries_digest,
 };
 use crate::command::replicated::once;
-use crate::eviction::{Scope, StoredRule};
+use crate::eviction::StoredRule;
 use crate::keyspace::{Phase, SlotRange, Txn};
 use crate::level::HISTORY_LEVEL;
 use crate::resp::{Reply, refusal};
@@ -156,20 +156,24 @@ impl ShardState {
         Ok(())
     }
 
-    /// Makes sure that the keys outside the prefixes of the source's `scope` are as safe here.
-    pub(super) fn protect(&self, scope: Scope, txn: &mut Txn<'_>) -> Outcome {
+    /// Makes sure that a key which the source's rule spares is spared here too.
+    pub(super) fn protect(&self, source: Option<StoredRule>, txn: &mut Txn<'_>) -> Outcome {
         let own = StoredRule::read(&txn.view())?;
-        match own {
-            Some(own) if !own.scope.prefixes.exceed(&scope.prefixes) => {}
-            Some(own) if own.limit_bytes.is_some() => {
-                return refusal(format!(
-                    "ERR {} may evict keys that the source's cache-prefixes protect; set the same on \
-                     every shard",
-                    self.own().name
-                ));
+        if let Some(own) = own.as_ref().filter(|own| own.is_on()) {
+            if source.is_some_and(|source| source.is_on() && !own.scope.exceeds(&source.scope)) {
+                return Ok(());
             }
-            // The guard then holds a later start with wider prefixes.
-            _ => StoredRule::turned_off(scope).write(txn),
+            return refusal(format!(
+                "ERR {} may evict keys that the source keeps; set the same maxmemory-policy and \
+                 cache-prefixes on every shard",
+                self.own().name
+            ));
+        }
+        // The guard then holds a later start with wider prefixes.
+        if let Some(source) = source
+            && source.scope.prefixes.are_narrower_than(own.as_ref())
+        {
+            StoredRule::turned_off(source.scope).write(txn);
         }
         Ok(())
     }

@@ -5,7 +5,7 @@ use super::{
     ShardState, evidence, membership, replacement,
 };
 use crate::command::Failure;
-use crate::eviction::Scope;
+use crate::eviction::StoredRule;
 use crate::keyspace::{SlotRange, Txn};
 use crate::resp::Reply;
 use crate::{storage, wire_enum, wire_struct};
@@ -77,8 +77,8 @@ pub enum Step {
     /// Ends that fence.
     Release,
 
-    /// Tells a target the source's `cache-prefixes`, before `Prepare`. It needs `EVICTION_LEVEL`.
-    Protect(MoveId, Scope),
+    /// Tells a target the source's rule of eviction, before `Prepare`. It needs `EVICTION_LEVEL`.
+    Protect(MoveId, Option<StoredRule>),
 }
 
 wire_struct!(MoveId { source, number });
@@ -107,7 +107,7 @@ wire_enum!(Step {
     21 => Witness(from, map, closed),
     22 => Displace(id, map, is_blank),
     23 => Release,
-    24 => Protect(id, scope),
+    24 => Protect(id, rule),
 });
 
 impl Step {
@@ -161,7 +161,7 @@ impl Step {
             Step::Prepare(id, range, epoch, libraries) => {
                 state.prepare(id, range, epoch, libraries, txn).map(ok)
             }
-            Step::Protect(_, scope) => state.protect(scope, txn).map(ok),
+            Step::Protect(_, rule) => state.protect(rule, txn).map(ok),
             Step::Freeze(number) => state.freeze(number).map(ok),
             Step::Load(id, number, chunk) => state.load(id, number, &chunk, txn).map(ok),
             Step::Ready(id, chunks) => state.ready(id, chunks).map(ok),

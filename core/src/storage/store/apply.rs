@@ -22,7 +22,7 @@ const VERSION_BYTES_MIN: usize = 64;
 const EXCLUSIVE_CHANGES_MAX: usize = 4096;
 const EXCLUSIVE_BYTES_MAX: usize = 4 << 20;
 
-/// Sees each counted key's old value with the sign -1, and its new value with the sign 1.
+/// Sees each counted key's old value with the sign -1, and then its new value with the sign 1.
 type ChangeObserver<'o> = &'o mut dyn FnMut(&[u8], &[u8], i64);
 
 impl Store {
@@ -107,9 +107,9 @@ impl Store {
         before: &Snapshot,
         mut observer: Option<ChangeObserver<'_>>,
     ) -> Result<(Vec<Change<'m>>, Vec<i64>)> {
-        let mut observe = |key: &[u8], value: Option<&[u8]>, sign| {
+        let mut observe_old = |key: &[u8], value: Option<&[u8]>| {
             if let Some((observer, value)) = observer.as_mut().zip(value) {
-                observer(key, value, sign);
+                observer(key, value, -1);
             }
         };
         let table = &before.table;
@@ -121,12 +121,11 @@ impl Store {
             let hash = table.hash(key);
             let count = counts.iter().position(|of| key.starts_with(&of.prefix));
             let known = table.peek(hash, key, before.sequence(), |old| {
-                observe(key, count.and(old.value()), -1);
+                observe_old(key, count.and(old.value()));
                 old.value().is_some()
             });
             let is_new = known.is_none() && before.excludes(hash);
             if let Some(count) = count {
-                observe(key, value.as_deref().map(|value| &value[..]), 1);
                 added[count] += i64::from(value.is_some()) - i64::from(known == Some(true));
                 if known.is_none() && !is_new {
                     unknown.push((head_of(key), count, changes.len()));
@@ -143,9 +142,17 @@ impl Store {
         unknown.sort_unstable();
         for (_, count, at) in unknown {
             let change = &mut changes[at];
-            let mut see_old = |old: &[u8]| observe(change.key, Some(old), -1);
+            let mut see_old = |old: &[u8]| observe_old(change.key, Some(old));
             change.is_new = !self.shared.get(&*self.engine, change.key, &mut see_old)?;
             added[count] -= i64::from(!change.is_new);
+        }
+        if let Some(observer) = observer {
+            for change in &changes {
+                let is_counted = counts.iter().any(|of| change.key.starts_with(&of.prefix));
+                if let Some(value) = change.value.as_deref().filter(|_| is_counted) {
+                    observer(change.key, value, 1);
+                }
+            }
         }
         Ok((changes, added))
     }
