@@ -105,6 +105,19 @@ tests:
           - { labels: '{alertname="KvdBackupOverdue"}', value: 1 }
           - { labels: '{alertname="KvdCertificateExpiring"}', value: 1 }
 
+  - name: eviction is held during a rolling restart, and later for good
+    interval: 1m
+    input_series:
+      - { series: 'kvd_eviction_held{instance="a"}', values: 1x5 0x4 1x20 }
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 15m
+        exp_samples: []
+      - expr: *firing
+        eval_time: 25m
+        exp_samples:
+          - { labels: '{alertname="KvdEvictionHeld"}', value: 1 }
+
   - name: a long rebalance is fine, until a shard dies in a move and its copy lacks slots
     interval: 1m
     input_series:

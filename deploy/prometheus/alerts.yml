@@ -189,6 +189,14 @@ groups:
         annotations:
           summary: "The archive of {{ $labels.instance }} has a new gap; see kvd archive list"
 
+      - alert: KvdEvictionHeld
+        expr: kvd_eviction_held == 1
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The cache of {{ $labels.instance }} grows without a limit; kvd status has the reason"
+
       - alert: KvdCertificateExpiring
         expr: kvd_tls_cert_expiry_timestamp_seconds - time() < 14 * 86400
         for: 5m

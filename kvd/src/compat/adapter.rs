@@ -13,8 +13,8 @@ use kvd_core::storage;
 use super::service::Service;
 use crate::admission::Admission;
 use crate::config::{Consistency, Values};
-use crate::metrics::status::Hang;
-use crate::node::{ConfigLimits, Node, Reading, Status};
+use crate::metrics::status::{EvictionStatus, Hang};
+use crate::node::{CacheChange, ConfigLimits, Node, Reading, Status};
 use crate::push::Audience;
 use crate::raft::NodeId;
 use crate::raft::entry::Group;
@@ -194,11 +194,25 @@ impl<S: Service> Host for Adapter<S> {
         }
     }
 
+    fn eviction_status(&self) -> Option<EvictionStatus> {
+        self.0.as_node()?.eviction_status()
+    }
+
+    async fn check_cache_change(&self, change: CacheChange) -> Result<(), String> {
+        match self.0.as_node() {
+            Some(node) => node.check_cache_change(change).await,
+            None => Err("this server cannot evict keys".to_owned()),
+        }
+    }
+
     fn reconfigure(&self, settings: &Values) -> usize {
         // The server may have been given other settings than the node.
         let set = |node: &Node| {
             let settings = Values {
                 maxmemory: settings.maxmemory,
+                maxmemory_policy: settings.maxmemory_policy,
+                max_cache_bytes: settings.max_cache_bytes,
+                cache_prefixes: settings.cache_prefixes.clone(),
                 recovery_target: settings.recovery_target,
                 ..node.released_settings().1.clone()
             };

@@ -20,14 +20,23 @@ pub fn node_flags() -> Vec<Arg> {
     Setting::all().iter().map(flag).chain([config]).collect()
 }
 
+/// A longer list of values would leave no room for the column of descriptions.
+const VALUE_NAME_CHARS_MAX: usize = 60;
+
 fn flag(setting: &'static Setting) -> Arg {
-    let help = match setting.default_text().as_str() {
-        "" => setting.help.to_owned(),
-        default => format!("{} [default: {default}]", setting.help),
-    };
+    let mut help = setting.help.to_owned();
+    let mut value_name = setting.form.placeholder();
+    if value_name.len() > VALUE_NAME_CHARS_MAX {
+        help += &format!(" [values: {}]", value_name.replace('|', ", "));
+        value_name = "NAME".to_owned();
+    }
+    let default = setting.default_text();
+    if !default.is_empty() {
+        help += &format!(" [default: {default}]");
+    }
     let arg = Arg::new(&setting.name)
         .help(help)
-        .value_name(setting.form.placeholder())
+        .value_name(value_name)
         .value_parser(Unparsed(&setting.form))
         .hide_possible_values(true)
         .value_hint(match setting.form {

@@ -78,19 +78,6 @@ impl InertParameters {
         self.others.insert(name, value.to_owned());
     }
 
-    /// Redis evicts only with both a limit and a policy. kvd never does, so it refuses the pair.
-    pub(crate) fn check_eviction(&self, maxmemory: Option<usize>) -> Result<(), String> {
-        let policy = self.others.get("maxmemory-policy");
-        match policy.filter(|policy| !policy.eq_ignore_ascii_case("noeviction")) {
-            Some(policy) if maxmemory.is_some() => Err(format!(
-                "maxmemory-policy {policy} is refused with a maxmemory: kvd never evicts keys, so a \
-                 cache would grow until the disk is full; give the keys a TTL, and set the policy \
-                 to noeviction"
-            )),
-            _ => Ok(()),
-        }
-    }
-
     /// Returns whether `name` is one of them. The error is the reason in Redis's words.
     pub(super) fn set(&mut self, name: &str, text: &str) -> Result<bool, &'static str> {
         let Some(position) = position(name) else {

@@ -64,11 +64,11 @@ impl MemoryPlan {
         maxmemory.unwrap_or(self.default)
     }
 
-    /// The store's share. Explicit cache sizes hold even if they exceed the budget.
-    pub(crate) fn store(&self, maxmemory: Option<usize>) -> Budget {
+    /// The store's share, after `reserved` for other uses. Explicit cache sizes hold even if they exceed the budget.
+    pub(crate) fn store(&self, maxmemory: Option<usize>, reserved: usize) -> Budget {
         let total = self.total(maxmemory);
         let process = (PROCESS_BYTES + total / READ_POOL_PART).min(total / 2);
-        let rest = total.saturating_sub(self.engine.saturating_add(process));
+        let rest = total.saturating_sub(self.engine.saturating_add(process + reserved));
         let rest = (rest - rest / ALLOCATOR_PART)
             .max(total / 8)
             .max(TABLE_BYTES_MIN);
@@ -112,7 +112,7 @@ impl NodeConfig {
             }
             plan.engine = plan.engine.saturating_add(bytes.saturating_mul(times));
         }
-        let store = plan.store(self.values.maxmemory);
+        let store = plan.store(self.values.maxmemory, 0);
         self.values.read_cache_bytes = store.cache.min(store.total);
         self.values.memory = Some(plan);
         self.released = Released::default();
@@ -158,7 +158,11 @@ mod tests {
             default: "32MiB".to_owned(),
             help: String::new(),
         }]);
-        let store = config.values.memory.unwrap().store(config.values.maxmemory);
+        let store = config
+            .values
+            .memory
+            .unwrap()
+            .store(config.values.maxmemory, 0);
         let sizes = [store.total, store.cache.min(store.total), store.unflushed];
         (
             sizes.map(|bytes| bytes / MIB),

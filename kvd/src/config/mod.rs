@@ -21,6 +21,7 @@ mod archive;
 mod before_reading;
 mod client;
 mod command_limits;
+mod eviction;
 mod file;
 mod flags;
 mod http;
@@ -57,6 +58,7 @@ pub use self::before_reading::before_reading;
 #[doc(hidden)]
 pub use self::client::NodeAccess;
 pub(crate) use self::command_limits::SizeLimit;
+pub(crate) use self::eviction::{CONFIRM_EVICTION, CacheMemory, CacheRule, NO_EVICTION};
 pub use self::flags::{node_flags, rewrite_arguments};
 pub(crate) use self::inert::InertParameters;
 pub(crate) use self::memory::MemoryPlan;

@@ -39,12 +39,13 @@ impl NodeConfig {
         let Merged {
             mut values,
             given,
+            from_variables,
             mut warnings,
             file,
             mut redis,
             as_redis,
         } = sources.merge()?;
-        values.inert = redis.check(values.maxmemory, &mut warnings)?;
+        values.inert = redis.check(&mut warnings)?;
         redis.complete(&mut values, &given, as_redis);
         let has_directory = given.contains(&"dir")
             || given.contains(&"directory")
@@ -55,6 +56,10 @@ impl NodeConfig {
             redis.note_layout_in_use();
         }
         warnings.extend(redis.notice());
+        warnings.extend(values.eviction_warning());
+        values.has_ignored_policy_variable = from_variables.contains(&"maxmemory-policy")
+            && values.max_cache_bytes.is_none()
+            && values.cache_prefixes.is_empty();
         warnings.extend(repeatable::renames_warning(&values));
         if values.name.is_empty() {
             values.name = default_name(&values.directory);

@@ -39,6 +39,8 @@ pub(super) enum Attribute {
     /// At startup an invalid value is skipped with a warning, because an earlier release ignored the
     /// setting and started with any value.
     Lenient,
+    /// The same, but only for its variable.
+    LenientVariable,
     /// It is Redis's name for all or part of the named setting.
     ShorthandFor(&'static str),
     /// The description of a default that depends on other things.
@@ -91,7 +93,7 @@ impl Setting {
                 .is_ok_and(|n| n.to_string() != text);
         let result = match padded {
             true => Err(Invalid::Form),
-            false => (self.set)(values, &[text.into()]),
+            false => (self.set)(values, &self.items_of(text.into())),
         };
         result.map_err(|invalid| match (invalid, &self.form) {
             (Invalid::Other(reason), _) => reason,

@@ -49,6 +49,8 @@ pub(super) struct Merged {
     pub(super) values: Values,
     /// The names of the settings that some source gave.
     pub(super) given: Vec<&'static str>,
+    /// Those whose value is that of a variable.
+    pub(super) from_variables: Vec<&'static str>,
     pub(super) warnings: Vec<String>,
     pub(super) file: Option<PathBuf>,
     /// The rest of Redis's directives, which are not checked yet.
@@ -292,7 +294,12 @@ impl Merged {
                 shadowed.push((assignment, full));
                 continue;
             }
-            if setting.is(&Attribute::Lenient) {
+            let is_variable = origin.starts_with("KVD_");
+            self.from_variables
+                .extend(is_variable.then_some(&*setting.name));
+            if setting.is(&Attribute::Lenient)
+                || is_variable && setting.is(&Attribute::LenientVariable)
+            {
                 self.apply_valid_items(assignment);
                 continue;
             }

@@ -4,11 +4,12 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use kvd_core::command::Renames;
+use kvd_core::eviction::Policy;
 use kvd_core::level::Redis;
 
 use super::policy::{ENTRY_BYTES, LogFormat};
 use super::setting::Attribute::{
-    Defaults, Lenient, Live, Positional, Saturating, Secret, ShorthandFor, Switch,
+    Defaults, Lenient, LenientVariable, Live, Positional, Saturating, Secret, ShorthandFor, Switch,
 };
 use super::setting::Setting;
 use super::syntax::{
@@ -19,7 +20,7 @@ use super::units::{MICROSECOND, MILLISECOND, SECOND};
 use super::{
     ADDR, ArchiveSettings, BACKEND, ClientAuth, ConfigLimits, Consistency, DIRECTORY, DebugCommand,
     ELECTION_TIMEOUT, HEARTBEAT, InertParameters, LOG_BYTES, LogLevel, MemoryPlan, RAFT_ADDR,
-    RaftTls, RedirectMode, RedisLayout, address, archive, engine_option, members,
+    RaftTls, RedirectMode, RedisLayout, address, archive, engine_option, eviction, members,
 };
 use crate::push::{Events, OutputLimit};
 
@@ -92,6 +93,8 @@ settings! {
         log_size_is_set: bool = false;
         /// `max_entry_bytes` was set, so it also binds commands and transactions.
         entry_size_is_set: bool = false;
+        /// Releases up to 0.7.0 started with these settings, because they ignored the policy's variable.
+        has_ignored_policy_variable: bool = false;
         archive_settings: Option<ArchiveSettings> = None;
         /// A new node bootstraps a cluster immediately.
         bootstrap: bool = false;
@@ -136,7 +139,7 @@ settings! {
         max_command_bytes: Option<usize> = None, OffAt("0", Size(1 << 20..=64 << 30)),
             Defaults("a quarter of the smallest member's memory budget, from 256 MiB to 2 GiB");
         /// Memory budget for cached values, unflushed changes and the engine's cache; 0 means the
-        /// default. It does not limit the data: no key is evicted or refused
+        /// default. It limits the data only together with --maxmemory-policy
         maxmemory: Option<usize> = None, OffAt("0", Size(0..=U64_MAX)), Live,
             Defaults("a quarter of the machine's memory, or half of a lower cgroup limit");
         /// Report the memory budget as maxmemory in INFO, instead of 0
@@ -156,6 +159,19 @@ settings! {
             Defaults("5% of the disk, between 16MiB and 256MiB");
         /// Compact the engine's files when most of their space is dead
         auto_compact: bool = true, Bool, Switch;
+    }
+    "Eviction" {
+        /// Which keys to evict above --max-cache-bytes or --maxmemory. Without one of those, no key is
+        /// evicted. Use the same on every member
+        maxmemory_policy: Option<Policy> = None, eviction::POLICIES, LenientVariable, Live;
+        /// Limit on the keys that may be evicted, for a cache that is larger or smaller than the
+        /// memory budget; 0 means the default
+        max_cache_bytes: Option<u64> = None, OffAt("0", Size(0..=U64_MAX)), Live,
+            Defaults("--maxmemory, if that is set");
+        /// Evict only keys that begin with one of these, even if other keys have a TTL; repeatable.
+        /// Use the same on every member
+        cache_prefixes: Vec<String> = Vec::new(), List("PREFIX", eviction::parse_prefix), Live,
+            Defaults("any key");
     }
     "Backups" {
         /// Directory for scheduled backups and BGSAVE, created if it does not exist

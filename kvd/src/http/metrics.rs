@@ -30,6 +30,10 @@ const FIELDS: Table = &[
     ("kvd_keyspace_hits_total", "keyspace_hits", "Reads that found their key"),
     ("kvd_keyspace_misses_total", "keyspace_misses", "Reads that did not find their key"),
     ("kvd_expired_keys_total", "expired_keys", "Keys removed by expiry"),
+    ("kvd_evicted_keys_total", "evicted_keys", "Keys removed by eviction"),
+    ("kvd_cache_limit_bytes", "eviction_limit_bytes", "Size above which keys are evicted"),
+    ("kvd_cache_used_bytes", "used_memory_dataset", "Size of the keys that may be evicted"),
+    ("kvd_eviction_throttled_seconds_total", "eviction_throttled_seconds", "Time that writes waited for eviction"),
     ("kvd_pubsub_channels", "pubsub_channels", "Channels with a subscriber on this node"),
     ("kvd_raft_term", "raft_term", "Current term"),
     ("kvd_raft_leader_changes_total", "raft_leader_changes", "New leaders seen by this node"),
@@ -152,6 +156,7 @@ pub(super) async fn render(node: &Node, server: &RespServer) -> String {
     process(&mut out, &info);
     backup_age(&mut out, &info);
     throttle(&mut out, &info);
+    eviction(&mut out, &info);
     labelled(&mut out, &info, PER_COMMAND, "cmdstat_", "cmd");
     command_seconds(&mut out, &info, server);
     labelled(&mut out, &info, PER_DATABASE, "db", "db");
@@ -188,6 +193,21 @@ impl Info<'_> {
             Some((name, items.find(|(key, _)| *key == item)?.1.parse().ok()?))
         })
     }
+}
+
+fn eviction(out: &mut Exposition, info: &Info<'_>) {
+    let state = info.text("eviction_state");
+    let labels = [("policy", info.text("maxmemory_policy")), ("state", state)];
+    out.family(
+        "kvd_eviction_info",
+        "The eviction policy in force, and the state of eviction",
+    )
+    .number(&labels, true);
+    out.family(
+        "kvd_eviction_held",
+        "Whether eviction is configured, but waits for an operator",
+    )
+    .number(&[], state == "held");
 }
 
 /// Unlike the `usec` of commandstats, this includes the waits.

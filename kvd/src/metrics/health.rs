@@ -45,6 +45,7 @@ impl Health {
         problems.extend(archive_problems(members));
         problems.extend(members.iter().filter_map(Member::backup_problem));
         problems.extend(members.iter().find_map(Member::refill_problem));
+        problems.extend(eviction_problem(members));
         match problems.is_empty() {
             true if let Some(count) = shards.map(|it| it.shards.len()) => (
                 Health::Healthy,
@@ -112,6 +113,16 @@ fn archive_problems(members: &[Member]) -> Vec<String> {
         count => problems.push(format!("the archive has {count} gaps")),
     }
     problems
+}
+
+/// The leader's view counts, unless its own settings leave eviction off.
+fn eviction_problem(members: &[Member]) -> Option<String> {
+    let statuses = members
+        .iter()
+        .filter_map(|member| Some((member.role, member.details.eviction.as_ref()?)));
+    let (_, status) = statuses.min_by_key(|(role, _)| *role != Role::Leader)?;
+    let reason = status.reason.as_ref().filter(|_| !status.is_in_force())?;
+    Some(format!("no key is evicted: {reason}"))
 }
 
 fn clause(error: &str) -> &str {

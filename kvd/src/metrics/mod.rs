@@ -75,6 +75,8 @@ pub struct Metrics {
     pub hits: AtomicU64,
     /// Failed key lookups.
     pub misses: AtomicU64,
+    /// Keys that were evicted.
+    pub(crate) evicted: AtomicU64,
     /// The count of expired keys at the last reset of the counters.
     expired_before: AtomicU64,
     /// All error replies, including those whose prefix `errors` does not keep.
@@ -138,6 +140,7 @@ impl Default for Metrics {
             output_bytes: AtomicU64::default(),
             hits: AtomicU64::default(),
             misses: AtomicU64::default(),
+            evicted: AtomicU64::default(),
             expired_before: AtomicU64::default(),
             error_total: AtomicU64::default(),
             gauges: Mutex::default(),
@@ -337,6 +340,7 @@ impl Metrics {
             &self.output_bytes,
             &self.hits,
             &self.misses,
+            &self.evicted,
             &self.error_total,
         ] {
             counter.store(0, Relaxed);

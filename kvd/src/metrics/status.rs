@@ -45,7 +45,7 @@ pub struct ClusterStatus {
 pub enum Health {
     Healthy,
     /// There is a quorum, but a member has a fault, or a shard,
-    /// the archive, a member's backups or the refill of an index have a problem.
+    /// the archive, a member's backups, eviction or the refill of an index have a problem.
     Degraded,
     NoQuorum,
     /// The node has not joined a cluster, or was removed from it.
@@ -107,10 +107,60 @@ pub struct Details {
     pub disk_hang: Option<Hang>,
     /// Only the leader reports it.
     pub index_refill: Option<IndexRefill>,
+    /// `None` if its settings leave eviction off.
+    pub eviction: Option<EvictionStatus>,
     /// The queues of admission control by their names; `None` before release 0.6.0.
     pub queues: Option<BTreeMap<String, QueueStatus>>,
     #[serde(flatten)]
     pub gauges: Gauges,
+}
+
+/// Eviction as one member sees it.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct EvictionStatus {
+    pub state: EvictionState,
+    /// Why no key is evicted now.
+    pub reason: Option<String>,
+    /// The member's `maxmemory-policy` and `cache-prefixes`.
+    pub policy: String,
+    pub prefixes: Vec<String>,
+    /// The limit in force, or else the member's own.
+    pub limit_bytes: u64,
+    /// The size of the keys that may be evicted; `None` until they have been counted.
+    pub used_bytes: Option<u64>,
+    pub evicted_keys: u64,
+    /// How long writes have waited for eviction while the member has led.
+    pub throttled_ms: u64,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum EvictionState {
+    On,
+    /// The member counts the keys, or waits for the others.
+    Starting,
+    /// It waits for the end of an import or a move.
+    Paused,
+    /// It waits for an operator.
+    Held,
+}
+
+impl EvictionState {
+    pub(crate) fn name(self) -> &'static str {
+        match self {
+            EvictionState::On => "on",
+            EvictionState::Starting => "starting",
+            EvictionState::Paused => "paused",
+            EvictionState::Held => "held",
+        }
+    }
+}
+
+impl EvictionStatus {
+    /// Whether keys are evicted, or will be without an operator. Job libraries warn by that.
+    pub(crate) fn is_in_force(&self) -> bool {
+        self.state != EvictionState::Held
+    }
 }
 
 /// A search index of an older format that is being rebuilt, or waits for that.

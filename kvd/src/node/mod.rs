@@ -5,6 +5,7 @@
 mod core;
 mod disk;
 pub(crate) mod error;
+mod eviction;
 mod judge;
 mod lease;
 mod lifecycle;
@@ -40,6 +41,7 @@ use tokio::time::timeout;
 
 use self::core::Leadership;
 pub use self::error::StartError;
+pub(crate) use self::eviction::CacheChange;
 use self::judge::StopRefusal;
 use self::lifecycle::Lifecycle;
 pub use self::membership::JOIN_INTENTS;
@@ -62,7 +64,7 @@ use crate::config::{Consistency, Released, Values};
 use crate::env::Watched as _;
 use crate::metrics::Metrics;
 use crate::metrics::shards::ShardsStatus;
-use crate::metrics::status::{ClusterStatus, Hang};
+use crate::metrics::status::{ClusterStatus, EvictionStatus, Hang};
 use crate::metrics::timing::Histogram;
 use crate::outcome;
 use crate::push::Audience;
@@ -636,6 +638,19 @@ impl Node {
     pub(crate) fn reconfigure(&self, settings: &Values) {
         self.resources().reconfigure(settings);
         self.lifecycle.impose_budgets();
+    }
+
+    /// `None` if this node's settings leave eviction off, or it belongs to no cluster.
+    pub(crate) fn eviction_status(&self) -> Option<EvictionStatus> {
+        self.lifecycle.services()?.cache.status()
+    }
+
+    /// Passes a CONFIG SET through the guard of eviction. A node without a cluster has no keys to lose.
+    pub(crate) async fn check_cache_change(&self, change: CacheChange) -> Result<(), String> {
+        match self.lifecycle.services() {
+            Some(services) => services.cache.check(change).await,
+            None => Ok(()),
+        }
     }
 
     /// The memory budget in effect, in bytes.

@@ -6,8 +6,10 @@ use kvd_core::lock::Locked as _;
 use tokio::sync::watch;
 
 use super::core::Core;
+use super::core::cache_settings::CacheSettings;
 use super::core::fitness::Willingness;
 use super::disk::DiskGuard;
+use super::eviction::{CacheSupervisor, Evictor};
 use super::lease::Lease;
 use super::membership::Membership;
 use super::membership::announce::{Announcer, Moved};
@@ -33,7 +35,7 @@ use super::write::{Origins, Proposer, ScriptRunner};
 use crate::access::Access;
 use crate::admission::Admission;
 use crate::config::{Consistency, Values};
-use crate::data_dir::DataDir;
+use crate::data_dir::{DataDir, Stage};
 use crate::push::Audience;
 use crate::routing::Routing;
 use crate::scripting::Scripts;
@@ -43,6 +45,7 @@ pub(super) struct Resources {
     pub(super) dir: SharedDir,
     pub(super) disk: Arc<DiskGuard>,
     pub(super) willingness: Arc<Willingness>,
+    pub(super) cache_settings: Arc<CacheSettings>,
     /// Whether the read level is `lease`.
     pub(super) wants_lease: watch::Sender<bool>,
     pub(super) budgets: Arc<Mutex<Budgets>>,
@@ -66,8 +69,11 @@ impl Resources {
         willingness.configure(settings);
         let budgets = Budgets::new(settings);
         let admission = Admission::new(budgets.memory());
+        let cache_settings = Arc::new(CacheSettings::default());
+        cache_settings.configure(settings, budgets.eviction);
         Resources {
             willingness,
+            cache_settings,
             wants_lease: watch::Sender::new(settings.read_level == Consistency::Lease),
             disk: Arc::new(DiskGuard::new(
                 dir.path(),
@@ -92,7 +98,9 @@ impl Resources {
 
     /// Takes over the settings after CONFIG SET.
     pub(super) fn reconfigure(&self, settings: &Values) {
-        *self.budgets() = Budgets::new(settings);
+        let budgets = Budgets::new(settings);
+        *self.budgets() = budgets;
+        (self.cache_settings).configure(settings, budgets.eviction);
         self.willingness.configure(settings);
         self.wants_lease
             .send_replace(settings.read_level == Consistency::Lease);
@@ -117,6 +125,8 @@ pub(super) struct Services {
     pub(super) levels: Arc<Levels>,
     pub(super) ticker: Arc<Ticker>,
     pub(super) indexer: Arc<Indexer>,
+    pub(super) cache: Arc<CacheSupervisor>,
+    pub(super) evictor: Arc<Evictor>,
     pub(super) announcer: Arc<Announcer>,
     pub(super) greeter: Arc<Greeter>,
     pub(super) turns: Arc<Turns>,
@@ -201,6 +211,13 @@ impl Services {
             levels.clone(),
         ));
         let indexer = Arc::new(Indexer::new(core.clone(), time.clone(), proposer.clone()));
+        let cache = Arc::new(CacheSupervisor::new(
+            core.clone(),
+            barrier.clone(),
+            metrics.clients.clone(),
+            last_index_at_start == 0 && dir.identity().stage == Stage::Founding,
+        ));
+        let evictor = Arc::new(Evictor::new(core.clone(), proposer.clone(), cache.clone()));
         let announcer = Arc::new(Announcer::new(
             core.clone(),
             proposer.clone(),
@@ -228,6 +245,7 @@ impl Services {
             admission.clone(),
             archiver.clone(),
             indexer.clone(),
+            cache.clone(),
         ));
         let shard = Arc::new(ShardNode::new(
             core.clone(),
@@ -258,6 +276,8 @@ impl Services {
             levels,
             ticker,
             indexer,
+            cache,
+            evictor,
             announcer,
             greeter,
             turns,

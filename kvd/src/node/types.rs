@@ -4,7 +4,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use kvd_core::command_limit::CommandLimit;
-use kvd_core::keyspace::{self, Databases, Db, Ownership, State, View};
+use kvd_core::keyspace::{self, Databases, Db, Ownership, ReadStamps, State, View};
 use kvd_core::level::FEATURE_LEVEL;
 use kvd_core::resp::Reply;
 use kvd_core::storage::ReadView;
@@ -108,6 +108,8 @@ pub struct Reading {
     command_limit: CommandLimit,
     /// Present while a read of the engine waits for the disk.
     pub(crate) fetcher: Option<Arc<Fetcher>>,
+    /// Present while eviction needs to know the keys that are read.
+    pub(crate) reads: Option<Arc<ReadStamps>>,
 }
 
 struct Contents {
@@ -136,6 +138,7 @@ impl Reading {
             level: FEATURE_LEVEL,
             command_limit: CommandLimit::FIXED,
             fetcher: None,
+            reads: None,
         }
     }
 
@@ -201,7 +204,8 @@ impl Reading {
         Ok(
             View::of_database(view, databases, db, self.replicated_ms, self.now_ms)
                 .at_level(self.level)
-                .with_command_limit(self.command_limit),
+                .with_command_limit(self.command_limit)
+                .recording_reads(self.reads.as_deref()),
         )
     }
 
@@ -222,7 +226,8 @@ impl Reading {
         Ok(
             View::with_state(view, state, self.replicated_ms, self.now_ms)
                 .at_level(self.level)
-                .with_command_limit(self.command_limit),
+                .with_command_limit(self.command_limit)
+                .recording_reads(self.reads.as_deref()),
         )
     }
 }

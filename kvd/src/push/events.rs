@@ -11,7 +11,7 @@ use kvd_core::pubsub::Message;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Events(u16);
 
-/// All letters in display order. `e` never fires: kvd has no eviction. `d` is for modules' types.
+/// All letters in display order. `d` is for modules' types.
 const LETTERS: &str = "g$lshzxetdnKEm";
 
 /// The alias `A`: the classes before `n`.
@@ -38,6 +38,7 @@ fn class(name: &str) -> u8 {
             b'$'
         }
         b"expired" => b'x',
+        b"evicted" => b'e',
         b"new" => b'n',
         b"keymiss" => b'm',
         b"rpush" | b"rpop" | b"sortstore" => b'l',

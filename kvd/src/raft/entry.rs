@@ -235,6 +235,16 @@ impl Group {
         self.flags & FLAG_INTERNAL != 0
     }
 
+    /// The name of its first command, if it is kvd's own.
+    pub(crate) fn internal_command(&self) -> Option<&[u8]> {
+        if !self.is_internal() {
+            return None;
+        }
+        let mut args = ArgList::new();
+        self.commands().next_args(&mut args).ok()?;
+        args.first().copied()
+    }
+
     /// Whether apply may execute only its first commands.
     pub(crate) fn is_divisible(&self) -> bool {
         self.flags & FLAG_DIVISIBLE != 0

@@ -9,6 +9,7 @@ use crate::metrics::line;
 pub(crate) struct NodeInfo {
     pub(crate) run_id: String,
     pub(crate) is_primary: bool,
+    pub(crate) eviction_policy: String,
     /// It reads a file, so only a script that asks for the section calls it.
     pub(crate) used_memory: fn() -> u64,
 }
@@ -28,7 +29,12 @@ pub(super) fn info_reply(sections: &[String], redis: Redis, node: Option<NodeInf
         if let Some(node) = &node {
             line(&mut text, "used_memory", &(node.used_memory)().to_string());
         }
-        line(&mut text, "maxmemory_policy", "noeviction");
+        let policy = node.as_ref().map(|node| node.eviction_policy.as_str());
+        line(
+            &mut text,
+            "maxmemory_policy",
+            policy.unwrap_or("noeviction"),
+        );
     }
     if wants_all || is_named("replication") {
         // Without a server, the node runs only the scripts that followers send to their leader.

@@ -16,10 +16,12 @@ use super::proposed::Proposed;
 use super::settings::LiveSettings;
 use crate::access::Access;
 use crate::admission::Admission;
-use crate::config::{Consistency, Values};
+use crate::config::{Consistency, NO_EVICTION, Values};
 use crate::metrics::Metrics;
-use crate::metrics::status::Hang;
-use crate::node::{ConfigLimits, JoinRequest, MemberStatus, Node, Reading, ReplySpool, Status};
+use crate::metrics::status::{EvictionStatus, Hang};
+use crate::node::{
+    CacheChange, ConfigLimits, JoinRequest, MemberStatus, Node, Reading, ReplySpool, Status,
+};
 use crate::push::Audience;
 use crate::raft::NodeId;
 use crate::raft::entry::Group;
@@ -76,6 +78,8 @@ pub trait Host: Send + Sync + 'static {
     fn feature_level(&self) -> u16;
     /// The address of a port; `None` if there is no such port.
     fn addr(&self, port: MemberPort<'_>) -> Option<String>;
+    /// `None` if the node's settings leave eviction off.
+    fn eviction_status(&self) -> Option<EvictionStatus>;
     /// The node's fields for a section of INFO.
     fn info(&self, section: InfoSection) -> Vec<(String, String)>;
 
@@ -88,6 +92,8 @@ pub trait Host: Send + Sync + 'static {
     async fn export(&self, options: export::Options) -> Result<(String, Spool), Reply>;
     /// Sets an engine option, given as `name=value`.
     fn set_backend_option(&self, option: &str) -> Result<(), String>;
+    /// Passes a CONFIG SET through the guard of eviction. The error is the reason for a refusal.
+    async fn check_cache_change(&self, change: CacheChange) -> Result<(), String>;
     /// Takes over the settings after CONFIG SET. Returns the memory budget in effect, in bytes.
     fn reconfigure(&self, settings: &Values) -> usize;
     /// The most clients that leave the node enough file descriptors.
@@ -103,6 +109,12 @@ impl dyn Host {
     /// The release that clients are told.
     pub(super) fn reported_redis(&self, settings: &LiveSettings) -> Redis {
         self.redis().min(settings.get().redis_version)
+    }
+
+    /// The eviction policy in force.
+    pub(super) fn eviction_policy(&self) -> String {
+        let status = self.eviction_status().filter(EvictionStatus::is_in_force);
+        status.map_or_else(|| NO_EVICTION.to_owned(), |status| status.policy)
     }
 
     /// Learns every acknowledged change of the users, unless there is no quorum.
@@ -239,6 +251,7 @@ impl Host for Node {
         fn status() -> Status;
         fn hang() -> Option<Hang>;
         fn has_failing_links() -> bool;
+        fn eviction_status() -> Option<EvictionStatus>;
         fn has_recent_majority() -> bool;
         fn commit_time() -> Duration;
         fn feature_level() -> u16;
@@ -343,6 +356,10 @@ impl Host for Node {
 
     async fn export(&self, options: export::Options) -> Result<(String, Spool), Reply> {
         Node::export(self, options).await
+    }
+
+    async fn check_cache_change(&self, change: CacheChange) -> Result<(), String> {
+        Node::check_cache_change(self, change).await
     }
 
     fn reconfigure(&self, settings: &Values) -> usize {

@@ -163,10 +163,12 @@ impl Shared {
         // The node holds the scripts, so they must not hold it in turn.
         let cut_off = Arc::downgrade(&operations.cut_off);
         let run_id = operations.run_id.clone();
+        let weak_host = Arc::downgrade(&host);
         scripts.describe_node_with(move || {
             Some(NodeInfo {
                 run_id: run_id.clone(),
                 is_primary: cut_off.upgrade()?.appears_as_primary(),
+                eviction_policy: weak_host.upgrade()?.eviction_policy(),
                 used_memory: resident_bytes,
             })
         });

@@ -284,10 +284,13 @@ fn default_http_port(flags: &DevFlags, layout: Layout, client_port: u16) -> Resu
     }
 }
 
-/// The nodes share the default memory budget of one, unless a variable gives each its own.
+/// The nodes share the default memory budget of one, unless a variable gives each its own. With a
+/// policy, the flag for a share would be a limit that nobody has set.
 fn budget_of_each(nodes: usize) -> Option<usize> {
     let is_set = |name| std::env::var_os(name).is_some_and(|it| !it.is_empty() && it != "0");
-    let is_given = is_set("KVD_MAXMEMORY") || is_set("KVD_DEFAULT_MAXMEMORY");
+    let is_given = ["MAXMEMORY", "MAXMEMORY_POLICY"]
+        .iter()
+        .any(|name| is_set(format!("KVD_{name}")) || is_set(format!("KVD_DEFAULT_{name}")));
     let share = || (config::default_memory_budget() / nodes).max(BUDGET_BYTES_MIN);
     (nodes > 1 && !is_given).then(share)
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use indicatif::{HumanBytes, HumanDuration};
 use kvd::exit;
-use kvd::metrics::status::{ClusterStatus, Member, Role};
+use kvd::metrics::status::{ClusterStatus, EvictionStatus, Member, Role};
 use kvd_core::resp::Reply;
 
 use crate::client::{Cause, ConnectFlags, Endpoint, accepted};
@@ -113,6 +113,9 @@ fn render(status: &ClusterStatus, json: bool) -> String {
         let (index, seconds) = (archive.index, archive.lag_ms / 1000);
         table += &format!("\n\nArchive: up to entry {index}, {seconds} s behind");
     }
+    if let Some(eviction) = leader.and_then(|leader| leader.details.eviction.as_ref()) {
+        table += &format!("\n\n{}", output::printable(&cache_line(eviction)));
+    }
     let lags: Vec<String> = status.members.iter().filter_map(time_behind).collect();
     if !lags.is_empty() {
         table += &format!("\n\nBehind: {}", lags.join(", "));
@@ -127,6 +130,19 @@ fn render(status: &ClusterStatus, json: bool) -> String {
     };
     let (own, all) = (output::printable(&shards.own), shard::render(shards));
     format!("{summary}\n{facts} of {own}\n\n{table}\n\n{all}")
+}
+
+fn cache_line(eviction: &EvictionStatus) -> String {
+    let used = eviction
+        .used_bytes
+        .map_or("?".into(), |bytes| HumanBytes(bytes).to_string());
+    let limit = HumanBytes(eviction.limit_bytes);
+    let (policy, evicted) = (&eviction.policy, eviction.evicted_keys);
+    let line = format!("Cache: {policy}, {used} of {limit}, {evicted} keys evicted");
+    match &eviction.reason {
+        Some(reason) => format!("{line}; none now, because {reason}"),
+        None => line,
+    }
 }
 
 /// The time is not in the table, because scripts read its columns.

@@ -121,15 +121,6 @@ const CONDITIONS: &[Condition] = &[
         "must be \"\", or pairs of seconds and changes",
     ),
     (
-        "maxmemory-policy",
-        |value| {
-            let evicting = "allkeys-lfu allkeys-lrm allkeys-lru allkeys-random volatile-lfu \
-                volatile-lrm volatile-lru volatile-random volatile-ttl";
-            value == "noeviction" || evicting.split(' ').any(|policy| policy == value)
-        },
-        "must be noeviction, or another of Redis's policies",
-    ),
-    (
         "replicaof slaveof",
         |value| value == "no one",
         "is refused: kvd replicates by Raft, and cannot be a Redis replica; remove it. To add the node to a \

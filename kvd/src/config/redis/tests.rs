@@ -146,10 +146,7 @@ fn a_refusal_has_the_line_and_the_remedy_but_no_secret() {
         ("rename-command CONFIG get", "another command"),
         ("rename-command CONFIG", "new name"),
         ("loadmodule /x.so", "modules"),
-        (
-            "maxmemory-policy allkeys-lru\nmaxmemory 1gb",
-            "never evicts",
-        ),
+        ("cache-prefixes cache:*", "no pattern"),
         ("maxmemory-policy lru", "noeviction"),
         ("databases 32", "16 databases"),
         ("min-replicas-to-write 1", "three members"),
@@ -345,7 +342,7 @@ fn a_node_starts_with_an_invisible_character_in_a_user_and_warns() {
 }
 
 #[test]
-fn an_eviction_policy_is_refused_only_with_a_limit() {
+fn an_eviction_policy_takes_effect_only_with_an_explicit_limit() {
     for policy in [
         "volatile-lru",
         "ALLKEYS-LFU",
@@ -360,15 +357,38 @@ fn an_eviction_policy_is_refused_only_with_a_limit() {
             "maxmemory 1gb\nmaxmemory 0",
         ] {
             let node = load(line.clone() + limit).unwrap();
-            assert!(node.warnings[0].contains("maxmemory-policy"));
+            assert!(node.warnings.last().unwrap().contains("evicts nothing"));
+            assert_eq!(node.values.cache_rule(), None);
         }
         start(&["--maxmemory-policy", policy], "").unwrap();
         load_with(line.clone() + "maxmemory 1gb", &["--maxmemory", "0"], "").unwrap();
-        for (flags, variables) in [(&["--maxmemory=1gb"][..], ""), (&[], "KVD_MAXMEMORY=1gb")] {
-            let error = load_with(&line, flags, variables).unwrap_err();
-            assert!(error.contains("line 1: ") && error.contains("never evicts"));
+        for (flags, variables) in [
+            (&["--maxmemory=1gb"][..], ""),
+            (&[], "KVD_MAXMEMORY=1gb"),
+            (&["--maxmemory=64mb", "--max-cache-bytes=1gb"], ""),
+        ] {
+            let node = load_with(&line, flags, variables).unwrap();
+            let rule = node.values.cache_rule().unwrap();
+            assert!(rule.scope.policy.name().eq_ignore_ascii_case(policy));
+            assert_eq!((rule.limit_bytes, node.warnings.len()), (1 << 30, 0));
         }
     }
+}
+
+#[test]
+fn the_variable_of_the_policy_is_skipped_if_invalid_and_marked_if_it_was_ignored() {
+    let invalid = start(&["--maxmemory=1gb"], "KVD_MAXMEMORY_POLICY=lru").unwrap();
+    assert!(invalid.warnings[0].contains("ignoring maxmemory-policy"));
+    assert_eq!(invalid.values.cache_rule(), None);
+    for (flag, is_marked) in [
+        ("--maxmemory=1gb", true),
+        ("--max-cache-bytes=1gb", false),
+        ("--maxmemory-policy=volatile-lru", false),
+    ] {
+        let node = start(&[flag], "KVD_MAXMEMORY_POLICY=allkeys-lru").unwrap();
+        assert_eq!(node.values.has_ignored_policy_variable, is_marked);
+    }
+    start(&[], "KVD_CACHE_PREFIXES=").unwrap_err();
 }
 
 #[test]

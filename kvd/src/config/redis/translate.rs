@@ -183,7 +183,6 @@ impl Translation {
     /// parameters that CONFIG reports without using them.
     pub(in crate::config) fn check(
         &self,
-        maxmemory: Option<usize>,
         warnings: &mut Vec<String>,
     ) -> Result<InertParameters, ConfigError> {
         let (mut refusals, mut inert) = (self.refusals.clone(), InertParameters::default());
@@ -192,7 +191,7 @@ impl Translation {
             let refusal = match treatment(name) {
                 // Other values are left out, since they may be secret.
                 Some(Treatment::MootIf(accepts, text)) if !accepts(&value) => match &**name {
-                    "maxmemory-policy" | "databases" => Some(format!(
+                    "databases" => Some(format!(
                         "{name} {:.64} {text}",
                         value.escape_debug().to_string()
                     )),
@@ -207,7 +206,6 @@ impl Translation {
                         None
                     }
                     Err(why) => Some(format!("{name}: {why}")),
-                    Ok(()) if name == "maxmemory-policy" => inert.check_eviction(maxmemory).err(),
                     Ok(()) => None,
                 },
             };
@@ -239,6 +237,9 @@ impl Translation {
                 let port = above.unwrap_or_else(|| port - RAFT_PORT_OFFSET);
                 values.raft_addr = join(split(RAFT_ADDR).0, port);
             }
+        }
+        if values.cache_rule().is_some() {
+            self.remarks.remove("maxmemory");
         }
         // What Redis would have sent to replicas goes to the other members.
         if self.is_on("tls-replication") == Some(true)

@@ -78,6 +78,7 @@ function showStatus(status) {
   update(byId("commit"), status.commit_index.toLocaleString());
   const counted = status.members.find(({ name }) => name === (status.leader ?? status.node));
   update(byId("keys"), counted?.keys?.toLocaleString() ?? UNKNOWN);
+  showCache(counted);
   const backup = Math.max(0, ...status.members.map((member) => member.last_backup_ms ?? 0));
   update(byId("backup"), backup ? `${seconds(Math.max(0, Math.floor((Date.now() - backup) / 1000)))} ago` : "none");
   update(byId("archive"), archiveText(counted));
@@ -87,6 +88,16 @@ function showStatus(status) {
   update(byId("elections"), ...status.elections.map(electionItem));
   addSample(status.members);
   updated = new Date();
+}
+
+/** @param {Member | undefined} member */
+function showCache(member) {
+  byId("cache-fact").hidden = !member?.eviction;
+  if (!member?.eviction) return;
+  const { state, policy, limit_bytes, used_bytes, evicted_keys } = member.eviction;
+  const use = `${used_bytes === null ? UNKNOWN : bytes(used_bytes)} of ${bytes(limit_bytes)}`;
+  const rule = state === "on" ? policy : `${policy} (${state})`;
+  update(byId("cache"), use, detail(`${rule}, ${evicted_keys.toLocaleString()} evicted`));
 }
 
 /** @param {Member | undefined} member */

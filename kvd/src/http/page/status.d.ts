@@ -31,6 +31,13 @@ interface Member {
   archive: { lag_ms: number; gaps: number; error: string | null } | null;
   disk: { used_bytes: number; free_bytes: number; low: boolean } | null;
   cold_replay: { estimate_ms: number; target_ms: number } | null;
+  eviction: {
+    state: "on" | "starting" | "paused" | "held";
+    policy: string;
+    limit_bytes: number;
+    used_bytes: number | null;
+    evicted_keys: number;
+  } | null;
   throttling: { share: number; remedy: string | null } | null;
   commands: Record<"read" | "write" | "other", number[]> | null;
 }

@@ -2,6 +2,7 @@
 //! until the node stops or joins another cluster. The parts sit above it, and it knows none of them.
 
 mod board;
+pub(super) mod cache_settings;
 pub(super) mod fitness;
 mod status;
 mod timeline;
@@ -27,6 +28,7 @@ use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
 
 use self::board::ProgressBoard;
+use self::cache_settings::CacheSettings;
 use self::fitness::Willingness;
 pub(super) use self::transfer::CAUGHT_UP_LAG_MAX;
 use self::vitals::{Sidelined, Vitals};
@@ -108,6 +110,7 @@ pub(super) struct Core {
     pub(super) vitals: Vitals,
     pub(super) board: ProgressBoard,
     pub(super) willingness: Arc<Willingness>,
+    pub(super) cache_settings: Arc<CacheSettings>,
     pub(super) admission: Arc<Admission>,
     /// The commit index at startup. Local reads wait until it is applied.
     pub(super) recover_to: u64,

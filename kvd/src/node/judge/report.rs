@@ -4,8 +4,11 @@
 
 use std::collections::BTreeMap;
 
+use kvd_core::keyspace::hash48;
+use kvd_core::wire::Wire as _;
 use serde::{Deserialize, Serialize};
 
+use crate::config::CacheRule;
 use crate::metrics::status::Hang;
 use crate::raft::NodeId;
 
@@ -82,6 +85,32 @@ pub(in crate::node) struct MemberProgress {
     pub(in crate::node) delayed_us: u64,
     /// Its memory budget.
     pub(in crate::node) budget_mib: u64,
+    /// `None` if its settings leave eviction off. From release 0.8.0.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(in crate::node) cache: Option<CacheReport>,
+}
+
+/// A member's settings of eviction.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub(in crate::node) struct CacheReport {
+    pub(in crate::node) policy: String,
+    /// The prefixes themselves may not fit a packet.
+    pub(in crate::node) prefixes_hash: u64,
+    pub(in crate::node) limit_bytes: u64,
+    /// They have just passed the guard or been confirmed.
+    pub(in crate::node) is_approved: bool,
+}
+
+impl CacheReport {
+    pub(in crate::node) fn of(rule: &CacheRule, is_approved: bool) -> Self {
+        CacheReport {
+            policy: rule.scope.policy.name().to_owned(),
+            prefixes_hash: hash48(&rule.scope.prefixes.encode()),
+            limit_bytes: rule.limit_bytes,
+            is_approved,
+        }
+    }
 }
 
 /// How long work has waited at each stage in the last few seconds.

@@ -1,6 +1,6 @@
 //! Opens the engine and the log, replays it, and starts Raft over them.
 
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use derive_new::new;
@@ -110,6 +110,7 @@ impl Opener {
             .and_then(|executor| executor.with_routing(resources.routing.clone()))
             .map_err(StartError::State)?;
         let mut executor = executor.with_audience(resources.audience.clone());
+        executor.publish_cache_state().map_err(StartError::State)?;
         self.check_page_limit(&**store.engine(), executor.position().level)?;
         let applied = executor.position().log_id;
         let newest_spool = snapshots.complete()?.last().map(|(index, _)| *index);
@@ -210,6 +211,7 @@ impl Opener {
             vitals: Default::default(),
             board: Default::default(),
             willingness: resources.willingness.clone(),
+            cache_settings: resources.cache_settings.clone(),
             admission: resources.admission.clone(),
             recover_to,
             recovered: AtomicBool::new(false),
@@ -250,6 +252,10 @@ impl Observer for Watcher {
         if origin.is_none_or(|origin| origin == self.id) {
             self.metrics.looked_up(lookups);
         }
+    }
+
+    fn evicted(&self, keys: u64) {
+        self.metrics.evicted.fetch_add(keys, Ordering::Relaxed);
     }
 
     fn stopped(&self, code: i32, reason: &str) {

@@ -144,6 +144,7 @@ impl Lifecycle {
             self.spawn(services.time.clone().run()),
             self.spawn(services.ticker.clone().run()),
             self.spawn(services.indexer.clone().run()),
+            self.spawn_io(services.evictor.clone().run()),
             self.spawn(self.clone().greet(services.greeter.clone())),
             self.spawn(services.barrier.clone().run_freshness()),
             self.spawn(services.users.clone().run()),
@@ -217,6 +218,7 @@ impl Lifecycle {
                 // Local reads must not see keys that expired during the downtime.
                 services.ticker.tick_if_needed().await;
                 services.users.confirm().await;
+                services.evictor.settle().await;
             };
             if timeout(2 * core.peer_timeout(), leads).await.is_err() {
                 tracing::warn!("this node is not yet the leader of its single-node cluster");

@@ -492,6 +492,7 @@ impl Barrier {
         let replicated_ms = Position::time_of(view.mark());
         let now_ms = now_ms.max(replicated_ms);
         let mut reading = Reading::new(view, replicated_ms, now_ms);
+        reading.reads = self.core.machine.cache().reads();
         reading.fetcher = self.core.machine.fetcher().cloned();
         Ok(reading.at_level(
             self.core.feature_level(),

@@ -29,6 +29,7 @@ use crate::metrics::status::{
 use crate::node::core::fitness::STOP_GRANT_TIME;
 use crate::node::core::{Core, Leadership};
 use crate::node::disk::DiskRoom;
+use crate::node::eviction::CacheSupervisor;
 use crate::node::judge::report::Fitness;
 use crate::node::judge::{CURRENT_LAG_MAX_MS, Evidence, Fault, StopRefusal, judge};
 use crate::node::messages::Response;
@@ -87,6 +88,7 @@ pub(in crate::node) struct Reporter {
     admission: Arc<Admission>,
     archiver: Option<Arc<Archiver>>,
     indexer: Arc<Indexer>,
+    cache: Arc<CacheSupervisor>,
     /// The most recent elections, newest first.
     #[new(default)]
     elections: Mutex<VecDeque<Election>>,
@@ -353,6 +355,7 @@ impl Reporter {
                 log_sync_ms: fitness.sync_ms,
                 disk_hang: self.core.vitals.hang(),
                 index_refill: self.indexer.refill(),
+                eviction: self.cache.status(),
                 queues: Some(
                     self.admission
                         .queues()

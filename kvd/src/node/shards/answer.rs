@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering::SeqCst;
 
 use kvd_core::command::Failure;
 use kvd_core::keyspace::Phase;
-use kvd_core::level::SHARDS_LEVEL;
+use kvd_core::level::{EVICTION_LEVEL, SHARDS_LEVEL};
 use kvd_core::resp::{Reply, refusal};
 use kvd_core::shards::{self, Copier, Definitions, MoveId, Shard, Step, Stock, libraries_digest};
 use kvd_core::wire::{Appended, Wire as _};
@@ -231,6 +231,9 @@ impl ShardNode {
             Step::Remove(id) => table.is_some_and(|it| {
                 it.state.own().id == *id && it.state.map.of_cluster(from).is_some()
             }),
+            Step::Protect(id, _) => {
+                id.source == from && self.core.feature_level() >= EVICTION_LEVEL
+            }
             Step::Prepare(id, ..)
             | Step::Load(id, ..)
             | Step::Ready(id, _)
@@ -243,6 +246,10 @@ impl ShardNode {
         match &step {
             Step::Prepare(..) | Step::Load(..) if self.core.disk.is_below() => {
                 return refusal("MISCONF the target's disk is nearly full (min-free-bytes)");
+            }
+            // Moves between shards that have never evicted need no further commit.
+            Step::Protect(_, None) if self.core.machine.cache().state().rule.is_none() => {
+                return Ok(Reply::Ok);
             }
             Step::Prepare(..) => self.discard_leftovers().await?,
             Step::Ready(id, _) => self.verify(*id, digest).await?,

@@ -1,6 +1,7 @@
 //! The loop that empties the queue: it asks `schedule`, and then appends, forwards or waits.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use tokio::task::coop::consume_budget;
@@ -201,6 +202,8 @@ impl Dispatcher {
         };
         let exempt = if self.core.disk.is_short() {
             Eligible::BookkeepingAndDeletions
+        } else if self.core.machine.cache().debt().is_some() {
+            Eligible::BookkeepingAndEvictions
         } else {
             Eligible::Bookkeeping
         };
@@ -219,15 +222,19 @@ impl Dispatcher {
                     DebtSource::Backlog(limit) => {
                         Some(self.core.machine.flusher().begin_stall(limit))
                     }
-                    DebtSource::Apply | DebtSource::Majority => None,
+                    DebtSource::Apply | DebtSource::Majority | DebtSource::Eviction => None,
                 };
                 let began = Instant::now();
-                sleep_until(end).await;
+                self.queue.wait_for_own_work(end).await;
                 // The leader's own apply is work, and too much of it is an overload.
                 if source == DebtSource::Apply {
                     return;
                 }
                 let delayed_us = began.elapsed().as_micros() as u64;
+                if source == DebtSource::Eviction {
+                    let throttled_us = &self.core.machine.cache().throttled_us;
+                    throttled_us.fetch_add(delayed_us, Relaxed);
+                }
                 let board = &self.core.board;
                 board.update(|progress| progress.delayed_us += delayed_us);
             }

@@ -12,7 +12,7 @@ use crate::metrics::command_times::CommandTimes;
 use crate::node::disk::{self, RoomWait};
 use crate::node::messages::BatchResult;
 use crate::raft::apply::costs::BatchKind;
-use crate::raft::apply::entries::batch::{META_INDEX, META_SHARD};
+use crate::raft::apply::entries::batch::{META_EVICT, META_INDEX, META_SHARD};
 use crate::raft::apply::entries::outcome::AppliedBatch;
 use crate::raft::apply::scripts::rehearsal::has_scripts;
 use crate::raft::entry::Group;
@@ -39,7 +39,9 @@ pub(super) enum Eligible {
     All,
     /// Ticks, membership changes and the like, which cause little work.
     Bookkeeping,
-    /// Also what frees a short disk.
+    /// Also the eviction that writes are waiting for.
+    BookkeepingAndEvictions,
+    /// Also whatever else frees a short disk.
     BookkeepingAndDeletions,
 }
 
@@ -50,7 +52,10 @@ impl Eligible {
             // The queue refuses such a batch.
             _ if job.done.is_closed() || job.ticket.is_cancelled() => false,
             Eligible::Bookkeeping => job.is_bookkeeping(),
-            Eligible::BookkeepingAndDeletions => job.is_bookkeeping() || job.is_deletion(),
+            Eligible::BookkeepingAndEvictions => job.is_bookkeeping() || job.is_eviction(),
+            Eligible::BookkeepingAndDeletions => {
+                job.is_bookkeeping() || job.is_eviction() || job.is_deletion()
+            }
         }
     }
 }
@@ -177,14 +182,14 @@ impl Job {
         !(self.group.is_internal() || self.has_scripts || self.group.is_attempt || self.grows())
     }
 
-    /// The steps that fill an index or move slots are internal too, but they are bulk writes.
+    fn is_eviction(&self) -> bool {
+        self.group.internal_command() == Some(META_EVICT)
+    }
+
+    /// The steps that fill an index, move slots or evict keys are internal too, but they are bulk writes.
     fn is_bookkeeping(&self) -> bool {
-        if !self.group.is_internal() {
-            return false;
-        }
-        let mut args = Vec::new();
-        drop(self.group.commands().next_into(&mut args));
-        !matches!(args.first().copied(), Some(META_INDEX | META_SHARD))
+        let command = self.group.internal_command();
+        self.group.is_internal() && !matches!(command, Some(META_EVICT | META_INDEX | META_SHARD))
     }
 
     /// Whether this is a step of a membership change or other bookkeeping, which never gets BUSY.

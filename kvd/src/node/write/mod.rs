@@ -72,6 +72,7 @@ use super::read::Barrier;
 use super::setup::NodeMetrics;
 use super::time::Timekeeper;
 use crate::admission::limits::REVIEW_INTERVAL;
+use crate::admission::{Ticket, WorkClass};
 use crate::raft::NodeId;
 use crate::raft::apply::entries::outcome::AppliedBatch;
 use crate::raft::apply::fetch::starts_with_blocking;
@@ -283,6 +284,30 @@ impl Proposer {
             ..job
         });
         matches!(outcome.await, Ok(Outcome::Done(_)))
+    }
+
+    /// Appends a batch of the leader's own, only in `term`. `None` unless it was applied.
+    ///
+    /// It counts as short whatever its size, so that no long batch of a client holds it up.
+    pub(super) async fn propose_as_leader(
+        &self,
+        term: u64,
+        mut group: Group,
+    ) -> Option<AppliedBatch> {
+        let _fetched = self.fetch(std::slice::from_ref(&group)).await;
+        group.ticket = Some(Ticket::new(WorkClass::Short, group.bytes(), None));
+        let (job, outcome) = Job::new(group, Duration::ZERO);
+        self.queue.push(Job {
+            term: Some(term),
+            ..job
+        });
+        self.queue.notify_own_work();
+        let outcome = outcome.await;
+        self.queue.notify_own_work();
+        match outcome {
+            Ok(Outcome::Done(applied)) => Some(applied),
+            _ => None,
+        }
     }
 
     /// Appends batches that another node forwards, if this node still leads `term`.

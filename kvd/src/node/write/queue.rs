@@ -52,6 +52,9 @@ pub(super) struct JobQueue {
     wake: Notify,
     #[new(default)]
     arrival: Arc<Notify>,
+    /// See [`Self::wait_for_own_work`].
+    #[new(default)]
+    own_work: Notify,
     /// At the last review: another node that leads, and how long the leader had delayed writes.
     #[new(default)]
     delayed: Mutex<(Option<NodeId>, Duration)>,
@@ -157,6 +160,16 @@ impl JobQueue {
     pub(super) async fn wait_for_change(&self, end: Instant) {
         self.wake_length.store(0, Ordering::SeqCst);
         drop(timeout_at(end, self.wake.notified()).await);
+    }
+
+    /// Waits until a batch of the leader's own has arrived or ended, or else until `end`. Such a batch
+    /// may pass a delay, or have ended its cause.
+    pub(super) async fn wait_for_own_work(&self, end: Instant) {
+        drop(timeout_at(end, self.own_work.notified()).await);
+    }
+
+    pub(super) fn notify_own_work(&self) {
+        self.own_work.notify_one();
     }
 
     async fn wait_until_queued(&self, batches: usize) {

@@ -54,6 +54,7 @@ impl ScriptRunner {
         let costs = self.core.machine.costs().clone();
         let (audience, access) = (self.audience.clone(), self.access.clone());
         let expiry_floor = self.core.machine.expiry_floor();
+        let reads = self.core.machine.cache().reads();
         let SizeLimit { bytes, setting } =
             self.core.settings.script_log_limit(header.command_limit);
         let run = move || {
@@ -89,6 +90,7 @@ impl ScriptRunner {
                 store: &store,
                 expiry_floor,
                 overlays: &overlays,
+                reads,
             };
             let prepared = rehearsal.prepare(&base, &groups)?;
             if !prepared.has_effect {

@@ -8,7 +8,7 @@ use kvd_core::resp::glob;
 use super::{Error, Rebuilt};
 use crate::archive::{self, Archive, Point, Target, Timeline};
 use crate::progress::Bars;
-use crate::raft::apply::entries::inspect::{Logged, for_each_command};
+use crate::raft::apply::entries::inspect::{EVICT, Logged, for_each_command};
 
 /// The most arguments of a command that are kept, and the most bytes of each.
 const ARGS_SHOWN: usize = 8;
@@ -26,7 +26,7 @@ pub struct Filter {
     pub limit: usize,
 }
 
-/// A command or a subcommand that exists.
+/// A command or a subcommand that exists, or `EVICT`.
 #[derive(Debug, Clone)]
 pub struct CommandName(&'static str);
 
@@ -34,6 +34,9 @@ impl std::str::FromStr for CommandName {
     type Err = &'static str;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
+        if text.trim().eq_ignore_ascii_case(EVICT) {
+            return Ok(CommandName(EVICT));
+        }
         let words = Vec::from_iter(text.trim().split([' ', '|']).map(str::as_bytes));
         let spec = command::lookup(&words).or(Err("there is no such command"))?;
         Ok(CommandName(spec.name))
@@ -73,6 +76,17 @@ impl Found {
 impl Filter {
     fn matches(&self, logged: &Logged<'_>) -> bool {
         let args = logged.args;
+        let is_wanted = |key: &[u8]| {
+            let mut patterns = self.keys.iter();
+            patterns.any(|pattern| pattern == key || glob::matches(pattern, key, false))
+        };
+        if let [name, key, ..] = args
+            && *name == EVICT.as_bytes()
+        {
+            let is_named = self.commands.iter().any(|wanted| wanted.0 == EVICT);
+            return (self.commands.is_empty() || is_named)
+                && (self.keys.is_empty() || is_wanted(key));
+        }
         let Ok(spec) = command::lookup(args) else {
             return self.commands.is_empty() && self.keys.is_empty();
         };
@@ -80,10 +94,6 @@ impl Filter {
         let is_named = |wanted: &CommandName| {
             let mut names = [outer.name, spec.name].into_iter();
             names.any(|name| wanted.covers(name, logged.is_in_script))
-        };
-        let is_wanted = |key: &[u8]| {
-            let mut patterns = self.keys.iter();
-            patterns.any(|pattern| pattern == key || glob::matches(pattern, key, false))
         };
         (self.commands.is_empty() || self.commands.iter().any(is_named))
             && (self.keys.is_empty()

@@ -25,7 +25,7 @@ use openraft::EntryPayload;
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
-use super::entries::batch::logged_row;
+use super::entries::batch::{logged_row, victims_of};
 use super::entries::executor::expiry_limit;
 use super::position::Position;
 use super::scripts::prepared::SCRIPT_EFFECTS;
@@ -294,6 +294,8 @@ fn keys_of(groups: &[Group]) -> Vec<Key> {
     for_each_command(groups, |db, spec, args| {
         keys.extend(spec.keys_of(args).map(|key| (db, key.to_vec())));
     });
+    let victims = groups.iter().flat_map(victims_of);
+    keys.extend(victims.map(|victim| (victim.db, victim.key.into())));
     keys.sort_by_cached_key(|(db, key)| (*db, encoding::slot(key), encoding::hash48(key)));
     keys.dedup();
     keys

@@ -140,6 +140,11 @@ fn apply(
     *shared.running.locked() = None;
     let expired: usize = outcomes.iter().map(|outcome| outcome.expired).sum();
     shared.expired.fetch_add(expired as u64, Ordering::Relaxed);
+    if let evicted @ 1.. = executor.take_evicted()
+        && batch[0].0.log_id.index > shared.last_index_at_start
+    {
+        observer.evicted(evicted);
+    }
     for ((entry, responder), outcome) in batch.iter().zip(&outcomes) {
         for (origin, lookups) in &outcome.lookups {
             // Only a forwarded batch names its origin, and only the proposing node has a responder.

@@ -11,12 +11,14 @@
 //! | `scripts` replaces the scripts of the leader's next entry by their results | `Rehearsal` | the proposer chooses |
 //! | `entries` executes committed entries | `Executor` | the apply worker |
 //! | `checkpoints` flushes and syncs | `Flusher` | the flusher |
+//! | `cache` shares the count and the debt of eviction | `Cache` | its callers' |
 //! | `throttle` turns debts into the delay of writes | `WriteThrottle` | its callers' |
 //!
 //! `state_machine` starts the workers, and hands them the `jobs` of Raft and the node. They publish
 //! their `progress`. Every write to the engine carries its `position` in the log.
 
 mod apply_time;
+pub(crate) mod cache;
 pub(crate) mod checkpoints;
 pub(crate) mod costs;
 pub(crate) mod entries;

@@ -11,6 +11,7 @@ use kvd_core::work::RunningCommand;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
+use super::cache::Cache;
 use super::costs::BatchCosts;
 use super::entries::digests::Digests;
 use super::entries::executor::Executor;
@@ -65,6 +66,10 @@ pub trait Observer: Send + Sync {
     #[doc(hidden)]
     fn looked_up(&self, _origin: Option<u64>, _lookups: Lookups) {}
 
+    /// So many keys were evicted.
+    #[doc(hidden)]
+    fn evicted(&self, _keys: u64) {}
+
     /// The state machine has stopped permanently, with this exit code.
     fn stopped(&self, code: i32, reason: &str);
 }
@@ -89,6 +94,8 @@ pub(super) struct WorkerState {
     pub(super) answered_times: Mutex<(u64, Vec<CommandTimes>)>,
     /// Snapshots installed since startup.
     pub(super) installations: AtomicU64,
+    /// The entries up to this index may have been applied before the start.
+    pub(super) last_index_at_start: u64,
     /// Expired keys removed since startup.
     pub(super) expired: AtomicU64,
     /// Deleted collections whose pages are still in the engine.
@@ -100,6 +107,7 @@ pub(super) struct WorkerState {
     pub(super) command_timing: ApplyTiming,
     pub(super) running: Arc<RunningCommand>,
     pub(super) costs: Arc<BatchCosts>,
+    pub(super) cache: Arc<Cache>,
     pub(super) routing: Arc<Routing>,
 }
 

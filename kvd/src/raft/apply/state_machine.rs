@@ -19,6 +19,7 @@ use tokio::sync::{oneshot, watch};
 use tokio::time::Instant;
 
 use super::apply_time::ApplyTime;
+use super::cache::Cache;
 pub(crate) use super::checkpoints::backlog::BacklogLimit;
 use super::checkpoints::flusher::Flusher;
 pub use super::checkpoints::recovery::recover;
@@ -123,6 +124,7 @@ impl StateMachine {
             digests: Digests::default(),
             answered_times: Mutex::default(),
             installations: AtomicU64::new(0),
+            last_index_at_start: log.stats().last_index,
             expired: AtomicU64::new(0),
             garbage: AtomicU64::new(0),
             has_indexes: executor.has_indexes().into(),
@@ -130,6 +132,7 @@ impl StateMachine {
             command_timing: Default::default(),
             running: executor.running.clone(),
             costs: executor.costs.clone(),
+            cache: executor.cache.clone(),
             routing: executor.routing().clone(),
         });
         let (from, files, state) = (store.clone(), dir.clone(), shared.clone());
@@ -147,6 +150,8 @@ impl StateMachine {
             }
             Ok(())
         }));
+        // The replay has only repeated them.
+        executor.take_evicted();
         let flusher = Flusher::start(
             env,
             store.clone(),
@@ -382,6 +387,10 @@ impl StateMachine {
     pub(crate) fn is_in_long_apply(&self, limit: Duration, hangs: bool) -> bool {
         let shared = &self.inner.shared;
         shared.script_timing.is_long(limit) || !hangs && shared.command_timing.is_long(limit)
+    }
+
+    pub(crate) fn cache(&self) -> &Arc<Cache> {
+        &self.inner.shared.cache
     }
 
     pub(crate) fn costs(&self) -> &Arc<BatchCosts> {

@@ -13,6 +13,14 @@ use super::checkpoints::backlog::BacklogLimit;
 /// The work that a member may have left to apply. With this much, entries leave as fast as it applies.
 pub(crate) const APPLY_DEBT_TARGET: Duration = Duration::from_secs(1);
 
+/// Writes are delayed once the evictable keys exceed their limit by the first share of it, and most
+/// from the second on. That keeps them below 110% of the limit.
+const EVICTION_EXCESS_MIN: f64 = 0.02;
+const EVICTION_EXCESS_MAX: f64 = 0.07;
+
+/// The longest delay for eviction. Other keys' writes wait too, so they must still get their turns.
+const EVICTION_DELAY_MAX: Duration = Duration::from_secs(1);
+
 /// A shorter delay ends, since an entry takes longer anyway.
 const DELAY_MIN: Duration = Duration::from_micros(100);
 
@@ -36,6 +44,8 @@ pub(crate) enum DebtSource {
     Apply,
     /// The apply of the followers that a majority needs. This is called *pacing*.
     Majority,
+    /// The leader's eviction.
+    Eviction,
 }
 
 impl DebtSource {
@@ -44,6 +54,7 @@ impl DebtSource {
         match self {
             DebtSource::Backlog(_) => Duration::from_millis(100),
             DebtSource::Apply | DebtSource::Majority => 2 * APPLY_DEBT_TARGET,
+            DebtSource::Eviction => EVICTION_DELAY_MAX,
         }
     }
 
@@ -53,6 +64,8 @@ impl DebtSource {
         match self {
             DebtSource::Backlog(_) | DebtSource::Apply => Duration::from_millis(50),
             DebtSource::Majority => Duration::from_millis(800),
+            // Its debt is known exactly, at any time.
+            DebtSource::Eviction => Duration::ZERO,
         }
     }
 }
@@ -76,6 +89,18 @@ impl Debt {
             time: time.min(2 * APPLY_DEBT_TARGET),
             entry_share: entry_time.div_duration_f64(APPLY_DEBT_TARGET),
         }
+    }
+
+    /// The debt of a cache that is above its limit by `excess`, as a share of that limit. The delay
+    /// rises slowly at first, so that writes settle at the rate of eviction.
+    pub(crate) fn of_eviction(excess: f64) -> Option<Self> {
+        let pressure = (excess - EVICTION_EXCESS_MIN) / (EVICTION_EXCESS_MAX - EVICTION_EXCESS_MIN);
+        let pressure = pressure.min(1.0);
+        (pressure > 0.0).then(|| Debt {
+            source: DebtSource::Eviction,
+            time: EVICTION_DELAY_MAX.mul_f64(pressure),
+            entry_share: pressure * pressure,
+        })
     }
 
     /// The delay that it asks for: each entry waits for its share of the time.

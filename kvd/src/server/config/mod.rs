@@ -16,14 +16,26 @@ use super::host::Host;
 use super::settings::LiveSettings;
 use crate::access::Access;
 use crate::admission::Admission;
-use crate::config::{InertParameters, LogLevel, Setting, Values};
+use crate::config::{
+    CONFIRM_EVICTION, InertParameters, LogLevel, NO_EVICTION, Setting, Values, parse_bool,
+};
 use crate::env::{DescriptorBudget, Env};
 use crate::metrics::Metrics;
+use crate::node::CacheChange;
 use crate::scripting::Scripts;
 use crate::tls::{Credentials, Tls};
 
 /// The setting that the engine applies, one `name=value` at a time. It may be repeated.
 const BACKEND_OPTION: &str = "backend-opt";
+
+/// The parameters that eviction depends on.
+const EVICTION_PARAMETERS: [&str; 5] = [
+    "maxmemory",
+    "maxmemory-policy",
+    "max-cache-bytes",
+    "cache-prefixes",
+    CONFIRM_EVICTION,
+];
 
 /// A CONFIG SET that has been checked against the present settings.
 struct ConfigChange {
@@ -32,6 +44,9 @@ struct ConfigChange {
     remarks: Vec<String>,
     /// The first TLS setting that it names.
     tls_name: Option<&'static str>,
+    /// The parameters of eviction that it names.
+    eviction_names: Vec<&'static str>,
+    confirms_eviction: bool,
 }
 
 /// Changes the settings, and passes them on to the parts that do not read them themselves.
@@ -45,6 +60,8 @@ pub(crate) struct Configurator {
     pub(super) tls: OnceLock<Arc<Tls>>,
     tls_changes: TlsChanges,
     changing: Mutex<()>,
+    /// Held from the guard of eviction until the change, so that two changes cannot pass it together.
+    changing_eviction: tokio::sync::Mutex<()>,
 }
 
 impl Configurator {
@@ -67,6 +84,7 @@ impl Configurator {
             tls: OnceLock::new(),
             tls_changes: TlsChanges::new(env.workers.clone()),
             changing: Mutex::default(),
+            changing_eviction: tokio::sync::Mutex::default(),
         };
         configurator.pass_on(&configurator.settings.get());
         configurator
@@ -101,7 +119,13 @@ impl Configurator {
     }
 
     async fn config_set(&self, pairs: &[(String, Bytes)]) -> Result<(), Reply> {
-        let Some(name) = self.check_change(pairs)?.tls_name else {
+        let checked = self.check_change(pairs)?;
+        let mut _one = None;
+        if !checked.eviction_names.is_empty() {
+            _one = Some(self.changing_eviction.lock().await);
+            self.check_eviction(self.check_change(pairs)?).await?;
+        }
+        let Some(name) = checked.tls_name else {
             return self.apply_change(pairs, None);
         };
         // As in Redis, setting a file to its current name reloads it.
@@ -110,13 +134,32 @@ impl Configurator {
         self.apply_change(pairs, loaded.map_err(|reason| set_failed(name, &reason))?)
     }
 
+    /// Refuses a change that would evict much, or other keys than before, unless it is confirmed.
+    async fn check_eviction(&self, change: ConfigChange) -> Result<(), Reply> {
+        let before = self.settings.get();
+        let Some(after) = change.values.cache_rule() else {
+            return Ok(());
+        };
+        let names = change.eviction_names;
+        let cache_change = CacheChange {
+            makes_budget_the_limit: change.values.is_limited_by_budget()
+                && !before.is_limited_by_budget()
+                && !names.contains(&"maxmemory-policy"),
+            before: before.cache_rule(),
+            after,
+            is_confirmed: change.confirms_eviction,
+        };
+        let checked = self.host.check_cache_change(cache_change).await;
+        checked.map_err(|reason| set_failed(names[0], &reason))
+    }
+
     fn check_change(&self, pairs: &[(String, Bytes)]) -> Result<ConfigChange, Reply> {
         let before = self.settings.get();
         let current = parameters(&before);
         // Redis checks all names before any value.
         let mut names = Vec::new();
         for (given, _) in pairs {
-            let mut known = current.keys().copied();
+            let mut known = current.keys().copied().chain([CONFIRM_EVICTION]);
             let reported = known.find(|name| is_spelling(given.as_bytes(), name));
             let Some(name) = reported.or_else(|| InertParameters::directive_named(given)) else {
                 return refusal(format!(
@@ -138,12 +181,21 @@ impl Configurator {
         let tls_name = names.iter().copied().find(is_of_tls);
         let (mut values, mut options) = (Values::clone(&before), Vec::new());
         let mut remarks = Vec::new();
+        let mut eviction_names = names.clone();
+        eviction_names.retain(|name| EVICTION_PARAMETERS.contains(name));
+        let mut confirms_eviction = false;
         for (name, (given, value)) in names.into_iter().zip(pairs) {
             let value = String::from_utf8_lossy(value);
             match Setting::find(name) {
                 // Tools write back what CONFIG GET gave them.
                 _ if name == BACKEND_OPTION && pairs.len() == 1 && current[name] == value => {}
                 _ if name == BACKEND_OPTION => options.push(value.into_owned()),
+                _ if name == CONFIRM_EVICTION => {
+                    let invalid = || set_failed(given, "argument must be 'yes' or 'no'");
+                    confirms_eviction = parse_bool(&value).ok_or_else(invalid)?;
+                }
+                // A start refuses the empty list, which an unset variable would give.
+                _ if name == "cache-prefixes" && value.is_empty() => values.cache_prefixes.clear(),
                 Some(_) if value.is_empty() && current[name].is_empty() => {}
                 Some(setting) => setting
                     .change(&mut values, &value)
@@ -155,8 +207,6 @@ impl Configurator {
                 ),
             }
         }
-        (values.inert.check_eviction(values.maxmemory))
-            .map_err(|reason| set_failed("maxmemory", &reason))?;
         if values.maxclients != before.maxclients {
             self.check_clients_max(values.maxclients)
                 .map_err(|reason| set_failed("maxclients", &reason))?;
@@ -166,6 +216,8 @@ impl Configurator {
             backend_options: options,
             remarks,
             tls_name,
+            eviction_names,
+            confirms_eviction,
         })
     }
 
@@ -265,7 +317,6 @@ fn parameters(settings: &Values) -> BTreeMap<&'static str, String> {
         ("appendfsync", "always"),
         ("appendonly", "yes"),
         ("databases", &DATABASES.to_string()),
-        ("maxmemory-policy", "noeviction"),
         ("save", ""),
     ];
     // A tool that learns this name goes on to copy the file.
@@ -273,10 +324,14 @@ fn parameters(settings: &Values) -> BTreeMap<&'static str, String> {
     let dump = settings
         .writes_dump()
         .then(|| ("dbfilename", dump.display().to_string()));
+    // Job libraries warn of a policy, which does nothing without a limit.
+    let dormant =
+        (settings.cache_rule().is_none()).then(|| ("maxmemory-policy", NO_EVICTION.into()));
     Setting::all()
         .iter()
         .map(|setting| (setting.name.as_str(), setting.show(settings)))
         .chain(dump)
+        .chain(dormant)
         .chain(settings.inert.all())
         .chain(fixed.map(|(name, value)| (name, value.to_owned())))
         .collect()

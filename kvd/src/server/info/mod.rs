@@ -25,8 +25,10 @@ use super::cluster;
 use super::host::InfoSection;
 use super::reads::local::{count_keys, read_locally};
 use super::shared::Shared;
+use crate::config::NO_EVICTION;
 use crate::env::next_poll;
 use crate::metrics::LOG_LINES_DROPPED;
+use crate::metrics::status::EvictionStatus;
 use crate::metrics::status::Gauges;
 use crate::node::{Role, Status};
 
@@ -202,13 +204,20 @@ impl<'a> Info<'a> {
         let admission = &self.shared.admission;
         let budget = admission.budget_bytes() as u64;
         let reports_budget = self.shared.settings.get().report_maxmemory;
+        let eviction = self.shared.host.eviction_status();
+        let in_force = eviction.as_ref().filter(|status| status.is_in_force());
+        // Monitors take this for the size at which keys are evicted or writes refused.
+        let maxmemory = match in_force {
+            Some(status) => status.limit_bytes,
+            None if reports_budget => budget,
+            None => 0,
+        };
         for (name, bytes) in [
             ("used_memory", self.usage.resident_bytes),
             ("used_memory_rss", self.usage.resident_bytes),
             ("used_memory_peak", self.usage.resident_peak_bytes),
             ("total_system_memory", self.usage.machine_bytes),
-            // Monitors take this for the size at which keys are evicted or writes refused.
-            ("maxmemory", if reports_budget { budget } else { 0 }),
+            ("maxmemory", maxmemory),
             ("memory_budget", budget),
         ] {
             self.field(name, bytes);
@@ -233,10 +242,28 @@ impl<'a> Info<'a> {
         self.field("read_memory_waits", self.shared.reader.memory_waits());
         let pushes = &self.shared.host.audience().topics.backlog;
         self.field("push_memory_bytes", pushes.bytes());
-        self.field("maxmemory_policy", "noeviction");
+        let policy = in_force.map_or(NO_EVICTION, |status| &status.policy);
+        self.field("maxmemory_policy", policy);
+        self.eviction(eviction.as_ref());
         // `used_memory` is the resident size, so the ratio is 1 by definition.
         self.field("mem_fragmentation_ratio", "1.00");
         self.field("active_defrag_running", 0);
+    }
+
+    fn eviction(&mut self, status: Option<&EvictionStatus>) {
+        let Some(status) = status else {
+            return self.field("eviction_state", "off");
+        };
+        self.field("eviction_state", status.state.name());
+        // Clients split a value at its commas.
+        let reason = status.reason.as_deref().unwrap_or_default();
+        self.field("eviction_reason", reason.replace(',', " "));
+        self.field("eviction_limit_bytes", status.limit_bytes);
+        if let Some(bytes) = status.used_bytes {
+            self.field("used_memory_dataset", bytes);
+        }
+        let seconds = status.throttled_ms as f64 / 1e3;
+        self.field("eviction_throttled_seconds", format_args!("{seconds:.3}"));
     }
 
     fn persistence(&mut self) {
@@ -278,7 +305,8 @@ impl<'a> Info<'a> {
         self.field("sync_partial_ok", accepted);
         self.field("sync_partial_err", refused);
         self.field("expired_keys", metrics.expired(self.status.expired));
-        self.field("evicted_keys", 0);
+        self.field("evicted_keys", metrics.evicted.load(Relaxed));
+        self.field("evicted_clients", 0);
         self.field("keyspace_hits", metrics.hits.load(Relaxed));
         self.field("keyspace_misses", metrics.misses.load(Relaxed));
         self.field("pubsub_channels", audience.topics.count(Family::Channel));

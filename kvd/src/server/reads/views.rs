@@ -112,7 +112,7 @@ impl Views {
         if level != Consistency::Local {
             session.record_barrier(level, reading.now_ms());
         }
-        let (reading, permit) = if let Some(ticket) = ticket {
+        let (mut reading, permit) = if let Some(ticket) = ticket {
             let permit = WorkerGrant::take(&self.admission, ticket, requests);
             let (reading, permit) =
                 Box::pin(self.admit_read(reading, (level, after), permit)).await?;
@@ -132,6 +132,7 @@ impl Views {
             .await;
         }
         self.check_slots(&reading, requests.iter())?;
+        reading.reads.take_if(|_| session.entry.info().no_touch);
         session.refresh_login();
         Ok((reading, permit))
     }

@@ -108,7 +108,7 @@ async fn config_set_accepts_what_a_file_would() {
         ("min-replicas-to-write 1", "majority"),
         ("dbfilename a.rdb", "kvd export"),
         ("daemonize yes", "immutable"),
-        ("maxmemory 1gb", "never evicts"),
+        ("maxmemory 1gb", "would evict"),
     ] {
         client.send(&format!("CONFIG SET {pair}\r\n")).await;
         let line = client.line().await;

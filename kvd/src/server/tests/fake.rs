@@ -309,6 +309,17 @@ impl Host for Fake {
         }
     }
 
+    fn eviction_status(&self) -> Option<crate::metrics::status::EvictionStatus> {
+        None
+    }
+
+    async fn check_cache_change(&self, change: crate::node::CacheChange) -> Result<(), String> {
+        match change.makes_budget_the_limit && !change.is_confirmed {
+            true => Err("it would evict at once".to_owned()),
+            false => Ok(()),
+        }
+    }
+
     fn reconfigure(&self, settings: &Values) -> usize {
         settings.maxmemory.unwrap_or(usize::MAX)
     }

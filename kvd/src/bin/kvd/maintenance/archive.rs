@@ -87,7 +87,8 @@ pub(crate) struct FindFlags {
     /// Not after this time
     #[arg(long, value_name = "TIME", value_parser = time, alias = "to")]
     until: Option<u64>,
-    /// Command name; repeatable. EVAL selects the writes of all scripts and functions
+    /// Command name; repeatable. EVAL selects the writes of all scripts and functions, and EVICT
+    /// the evictions
     #[arg(long, value_name = "NAME", value_delimiter = ',')]
     command: Vec<CommandName>,
     /// Key or glob-style pattern; repeatable. FLUSHALL, FLUSHDB and SWAPDB match every key

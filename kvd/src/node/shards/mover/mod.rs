@@ -13,13 +13,14 @@ use derive_new::new;
 use kvd_core::command::session::shard::{MoveRequest, PAUSED};
 use kvd_core::keyspace::SlotRange;
 use kvd_core::keyspace::transfer::Size;
+use kvd_core::level::EVICTION_LEVEL;
 use kvd_core::lock::Locked as _;
 use kvd_core::resp::{Reply, refusal};
 use kvd_core::shards::{Copier, MoveId, Shard, Step, libraries_digest, survey};
 use tokio::time::{Instant, timeout};
 
 use self::target::check_room;
-use super::link::RATE_MIN;
+use super::link::{Capacity, RATE_MIN};
 use super::{Outcome, ShardNode, reason};
 use crate::node::core::Core;
 use crate::routing::Routing;
@@ -180,7 +181,7 @@ impl Mover {
             source: self.core.cluster,
             number: number as u64,
         };
-        let copied = self.copy(id, range, size, &target).await;
+        let copied = self.copy(id, range, size, &target, &capacity).await;
         let decision = self
             .shard
             .commit(&Step::Decide(id.number, copied.is_ok()))
@@ -248,12 +249,19 @@ impl Mover {
         range: SlotRange,
         size: Size,
         target: &Shard,
+        capacity: &Capacity,
     ) -> Outcome<Instant> {
         let moving = self.routing.table().and_then(|table| table.state.moving());
         let epoch = moving
             .filter(|it| it.2.number == id.number)
             .map(|it| it.2.epoch);
         let epoch = epoch.ok_or(Reply::error("TRYAGAIN the move was aborted"))?;
+        if capacity.level >= EVICTION_LEVEL.into() {
+            let protect = Step::Protect(id, self.core.machine.cache().state().rule.clone());
+            self.shard
+                .send(target, protect, None, self.shard.patience(0))
+                .await?;
+        }
         let prepare = Step::Prepare(id, range, epoch, self.shard.read(libraries_digest).await?);
         self.shard
             .send(target, prepare, None, self.shard.patience(0))

@@ -23,6 +23,7 @@ use super::stalls::{Stall, Stalled, Stalls};
 use crate::env::disk_share::{self, BackgroundWork, EngineStall};
 use crate::env::{Env, Worker};
 use crate::metrics::status::ColdReplay;
+use crate::raft::apply::cache::Cache;
 use crate::raft::apply::position::Position;
 use crate::raft::apply::progress::{Observer, WorkerState};
 use crate::raft::apply::throttle::{Debt, DebtSource, WriteDelay, WriteThrottle};
@@ -42,6 +43,7 @@ pub(crate) struct Flusher {
     speed: Arc<Mutex<EngineSpeed>>,
     /// The throttle, and the last debt that the node has reported.
     throttle: Arc<Mutex<(WriteThrottle, Option<Debt>)>>,
+    cache: Arc<Cache>,
     properties: Arc<LastProperties>,
     room: Room,
     backlog: Arc<Backlog>,
@@ -74,6 +76,7 @@ impl Flusher {
         let properties = Arc::<LastProperties>::default();
         let backlog = Arc::new(Backlog::new(store.clone(), replayed));
         let backlog_changed = Arc::new(Notify::new());
+        let cache = shared.cache.clone();
         let mut state = FlushWorker {
             store: store.clone(),
             shared,
@@ -109,6 +112,7 @@ impl Flusher {
             store,
             speed,
             throttle: Arc::default(),
+            cache,
             properties,
             room,
             backlog,
@@ -166,8 +170,10 @@ impl Flusher {
         read: impl FnOnce(&WriteThrottle) -> T,
     ) -> T {
         let own = gauges.largest_debt(&self.speed.locked(), now);
+        let eviction = self.cache.debt();
         let (throttle, reported) = &mut *self.throttle.locked();
-        throttle.update(Debt::largest(own.into_iter().chain(*reported)), now);
+        let debts = [own, eviction, *reported];
+        throttle.update(Debt::largest(debts.into_iter().flatten()), now);
         read(throttle)
     }
 

@@ -6,8 +6,11 @@ mod tests;
 use kvd_core::command::data::search;
 use kvd_core::command::replicated::eval::is_interpreted;
 use kvd_core::command::{self, BoundedRead, Call, Flags, REPLY_BYTES_MAX, Spec, slots};
+use kvd_core::eviction::{self, StoredRule, Victim};
 use kvd_core::keyspace::{Failure, Step, Txn};
-use kvd_core::level::{DOCUMENTS_LEVEL, STEP_DETAILS_LEVEL, STEPS_LEVEL, WORK_LEVEL};
+use kvd_core::level::{
+    DOCUMENTS_LEVEL, EVICTION_LEVEL, STEP_DETAILS_LEVEL, STEPS_LEVEL, WORK_LEVEL,
+};
 use kvd_core::resp::{Reply, refusal};
 use kvd_core::search::StepScope;
 use kvd_core::shards;
@@ -46,6 +49,12 @@ pub(crate) const META_SHARD: &[u8] = b"META.SHARD";
 /// The internal command that takes a step in filling, emptying or discarding a search index. Its
 /// argument is a [`StepScope`].
 pub(crate) const META_INDEX: &[u8] = b"META.INDEX";
+
+/// The internal command that stores an encoded [`StoredRule`].
+pub(crate) const META_EVICTION_RULE: &[u8] = b"META.EVICTIONRULE";
+
+/// The internal command that evicts an encoded list of [`Victim`]s. It replies how many it has dealt with.
+pub(crate) const META_EVICT: &[u8] = b"META.EVICT";
 
 pub(crate) enum GroupError {
     Engine(storage::Error),
@@ -353,7 +362,8 @@ fn run_commands<'g>(
     if defers_whole(group, txn)? {
         return Ok(BatchOutcome::Deferred);
     }
-    if !group.is_empty() {
+    // A node with settings for eviction logs them at its first start, and must still be able to join.
+    if !group.is_empty() && group.internal_command() != Some(META_EVICTION_RULE) {
         txn.set_used();
     }
     let start = txn.savepoint();
@@ -487,6 +497,18 @@ pub(crate) fn resets_time(group: &Group) -> bool {
         && args[..] == [META_RESET_TIME]
 }
 
+/// The keys that a batch evicts, unless they have changed.
+pub(crate) fn victims_of(group: &Group) -> Vec<Victim> {
+    let mut args = ArgList::new();
+    if group.is_internal()
+        && group.commands().next_args(&mut args).is_ok()
+        && let [META_EVICT, victims] = args[..]
+    {
+        return Vec::decode(victims).unwrap_or_default();
+    }
+    Vec::new()
+}
+
 /// The row of a command that may be in the log.
 pub(crate) fn logged_row(args: &[&[u8]]) -> Result<&'static Spec, Reply> {
     if args.is_empty() {
@@ -539,6 +561,14 @@ fn run_internal(args: &[&[u8]], txn: &mut Txn<'_>, asked: &mut bool) -> Result<R
         [command, step] if *command == META_SHARD => {
             let step = shards::Step::decode(step).ok_or(Malformed("a shard's step"))?;
             return step.apply(txn).map_err(GroupError::Engine);
+        }
+        [META_EVICTION_RULE, rule] if txn.level() >= EVICTION_LEVEL => {
+            let rule = StoredRule::decode(rule).ok_or(Malformed("an eviction rule"))?;
+            rule.write(txn);
+        }
+        [META_EVICT, victims] if txn.level() >= EVICTION_LEVEL => {
+            let victims = Vec::<Victim>::decode(victims).ok_or(Malformed("a list of victims"))?;
+            return Ok(Reply::Int(eviction::evict(txn, &victims)? as i64));
         }
         _ => return Err(GroupError::Malformed("unknown internal command".to_owned())),
     }

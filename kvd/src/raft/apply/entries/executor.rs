@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kvd_core::command::replicated::acl::USERS_KEY;
+use kvd_core::eviction::RULE_KEY;
 use kvd_core::keyspace::encoding::system_key;
 use kvd_core::keyspace::{
     Databases, Db, ExpiryFloor, Failure, Finished, Lookups, State, Txn, View,
@@ -32,6 +33,7 @@ use super::outcome::{BatchOutcome, TimedOutcome};
 use crate::access::Access;
 use crate::metrics::command_times::CommandTimes;
 use crate::push::Audience;
+use crate::raft::apply::cache::{Cache, CacheState};
 use crate::raft::apply::checkpoints::backlog::ReplayWork;
 use crate::raft::apply::costs::BatchCosts;
 use crate::raft::apply::position::Position;
@@ -89,6 +91,9 @@ pub struct Executor {
     precomputed: Arc<Precomputed>,
     pub(crate) running: Arc<RunningCommand>,
     pub(crate) costs: Arc<BatchCosts>,
+    pub(crate) cache: Arc<Cache>,
+    /// See [`Self::take_evicted`].
+    evicted: u64,
     /// See [`Self::take_replay_work`].
     replay_work: ReplayWork,
     /// See [`Self::take_rehearsed`].
@@ -194,6 +199,8 @@ impl Executor {
             precomputed: Arc::default(),
             running: Arc::default(),
             costs: Arc::default(),
+            cache: Arc::default(),
+            evicted: 0,
             replay_work: ReplayWork::default(),
             rehearsed: Duration::ZERO,
             next_entry: None,
@@ -229,6 +236,13 @@ impl Executor {
         Ok(executor)
     }
 
+    /// Gives [`Self::cache`] the stored state. Apply does that again after each change.
+    pub(crate) fn publish_cache_state(&self) -> Result<(), Stop> {
+        let state = CacheState::read(&self.store.latest()).map_err(stop)?;
+        self.cache.set_state(state);
+        Ok(())
+    }
+
     fn publish_shard(&self) -> Result<(), Stop> {
         if self.position().level >= SHARDS_LEVEL {
             let stored = self.store.latest();
@@ -258,6 +272,11 @@ impl Executor {
     /// The bytes written to the store since the last call.
     pub fn take_applied_bytes(&mut self) -> usize {
         std::mem::take(&mut self.applied_bytes)
+    }
+
+    /// The keys that were evicted since the last call.
+    pub(crate) fn take_evicted(&mut self) -> u64 {
+        std::mem::take(&mut self.evicted)
     }
 
     /// What a replay would have to do for the entries that were applied since the last call.
@@ -326,6 +345,8 @@ impl Executor {
         self.databases = None;
         self.next_entry = None;
         self.precomputed.discard_through(u64::MAX);
+        self.cache.meter.restart();
+        self.publish_cache_state()?;
         self.publish_shard()?;
         self.audience.all_changed();
         self.publish_users()
@@ -426,6 +447,7 @@ impl Executor {
         let position = self.position();
         let mut txn = Txn::begin(base, databases, position.index(), position.time_ms);
         txn.report_commands(&self.running);
+        txn.record_reads(self.cache.reads());
         if with_events {
             txn.note_events();
         }
@@ -523,13 +545,21 @@ impl Executor {
         if has_new_slots && slots.is_shared {
             self.routing.expect_shards();
         }
-        let bytes = self.store.apply(changes.memtable, mark)?;
+        let rule_key = system_key(RULE_KEY);
+        let has_new_cache_state = changes.memtable.get(rule_key.as_slice()).is_some()
+            || (self.databases.as_ref())
+                .is_none_or(|before| CacheState::differs(before, &changes.databases));
+        let bytes = (self.cache).apply(&self.store, changes.memtable, mark, &changes.databases)?;
+        self.evicted += changes.evicted;
         self.applied_bytes = self.applied_bytes.saturating_add(bytes);
         self.large_changes =
             LargeChanges::of(cursor.position.index(), bytes).or(self.large_changes);
         (self.cursor, self.databases) = (cursor, Some(changes.databases));
         if has_new_slots {
             self.publish_shard()?;
+        }
+        if has_new_cache_state {
+            self.publish_cache_state()?;
         }
         notifications.send(
             &changes.events,

@@ -2,18 +2,22 @@
 
 use kvd_core::command::replicated::eval::LIBRARY_PREFIX;
 use kvd_core::command::{self, Call};
+use kvd_core::eviction::Victim;
 use kvd_core::keyspace::{Db, Txn};
 use kvd_core::resp::Reply;
 use kvd_core::shards::Step;
 use kvd_core::wire::Wire as _;
 use openraft::EntryPayload;
 
-use super::batch::{GroupError, META_SHARD, resets_time, run_command, run_group};
+use super::batch::{GroupError, META_SHARD, resets_time, run_command, run_group, victims_of};
 use super::executor::{Executor, Stop};
 use crate::raft::apply::scripts::prepared::{SCRIPT_EFFECTS, ScriptGuard, Write, apply_effects};
 use crate::raft::entry::{self, EntryHeader, Group, Rule};
 use crate::raft::{Entry, Proposal};
 use crate::scripting::ScriptEffect;
+
+/// The name under which an eviction is shown. No client can send it.
+pub(crate) const EVICT: &str = "EVICT";
 
 /// In place of a write's ordinal: the command as a whole.
 const WHOLE: usize = usize::MAX;
@@ -72,7 +76,7 @@ pub(crate) fn first_batches(entry: &Entry, count: usize) -> Option<Entry> {
     })
 }
 
-/// A client's command in an entry, a write of a client's script, or a change to a library.
+/// A client's command in an entry, a write of a client's script, a change to a library, or an eviction.
 pub(crate) struct Logged<'a> {
     /// The ordinal of its batch in the entry, its own in the batch, and its own in the script.
     pub(crate) place: [usize; 3],
@@ -85,7 +89,24 @@ pub(crate) fn for_each_command(entry: &Entry, mut visit: impl FnMut(Logged<'_>))
     let groups = decode(entry)
         .map(|(_, groups, _)| groups)
         .unwrap_or_default();
-    for (batch, group) in groups.iter().enumerate().filter(|(_, g)| !g.is_internal()) {
+    for (batch, group) in groups.iter().enumerate() {
+        if group.is_internal() {
+            for (ordinal, victim) in victims_of(group).iter().enumerate() {
+                let written = victim.index.to_string();
+                visit(Logged {
+                    place: [batch, 0, ordinal],
+                    db: victim.db,
+                    is_in_script: false,
+                    args: &[
+                        EVICT.as_bytes(),
+                        &victim.key,
+                        b"WRITTEN",
+                        written.as_bytes(),
+                    ],
+                });
+            }
+            continue;
+        }
         let (mut commands, mut args, mut db) = (group.commands(), Vec::new(), group.db);
         for ordinal in 0..group.len() {
             if commands.next_into(&mut args) != Ok(true) {
@@ -135,12 +156,17 @@ impl Executor {
         let (mut places, mut batch) = (Vec::new(), 0);
         self.try_out(entry, |group, txn, seed, asked| {
             let (start, mut ordinal) = (places.len(), 0);
+            let victims = victims_of(group);
+            let existed = existing(&victims, txn)?;
             let mut execute = |call: &Call<'_>, txn: &mut Txn<'_>| {
                 let reply = run_noting(call, txn, |write| places.push([batch, ordinal, write]));
                 ordinal += 1;
                 reply
             };
             let (outcome, times) = run_group(group, txn, seed, asked, Some(&mut execute))?;
+            let exists = existing(&victims, txn)?;
+            let evicted = (0..victims.len()).filter(|n| existed[*n] && !exists[*n]);
+            places.extend(evicted.map(|n| [batch, 0, n]));
             if group.rule() == Rule::All && outcome.replies().last().is_some_and(Reply::is_error) {
                 places.truncate(start);
             }
@@ -151,6 +177,12 @@ impl Executor {
         })?;
         Ok(places)
     }
+}
+
+/// Whether the key of each victim exists.
+fn existing(victims: &[Victim], txn: &mut Txn<'_>) -> Result<Vec<bool>, GroupError> {
+    let exists = |victim: &Victim| txn.in_database(victim.db, |txn| txn.view().exists(&victim.key));
+    Ok(victims.iter().map(exists).collect::<Result<_, _>>()?)
 }
 
 /// Runs a command, and passes the ordinal of each write that changed something to `changed`.

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use kvd_core::command::replicated::eval::is_interpreted;
 use kvd_core::command::{self, Call};
-use kvd_core::keyspace::{Databases, ExpiryFloor, Lookups, Txn};
+use kvd_core::keyspace::{Databases, ExpiryFloor, Lookups, ReadStamps, Txn};
 use kvd_core::level::{HISTORY_LEVEL, OPERATIONS_LEVEL};
 use kvd_core::lock::Locked as _;
 use kvd_core::pubsub::Message;
@@ -129,6 +129,8 @@ pub(crate) struct RehearsalBase<'a> {
     pub(crate) expiry_floor: (u64, ExpiryFloor),
     /// The changes of the entries that may not be in the store yet, oldest first.
     pub(crate) overlays: &'a [Arc<Overlay>],
+    /// Where the scripts' reads are recorded for eviction.
+    pub(crate) reads: Option<Arc<ReadStamps>>,
 }
 
 /// A batch with its scripts replaced.
@@ -221,6 +223,7 @@ impl Rehearsal<'_> {
         let state = Stack::new(&stored, &memtables);
         let databases = Databases::read(&state).map_err(|error| stop(error.into()))?;
         let mut txn = Txn::begin(&state, databases, index - 1, cursor.time_ms());
+        txn.record_reads(base.reads.clone());
         let has_events = wants_events(self.context.audience);
         if has_events {
             txn.note_events();

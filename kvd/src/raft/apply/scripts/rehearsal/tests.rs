@@ -52,6 +52,7 @@ fn prepare(leader: &Executor, last: u64, groups: &[Group], entry_bytes: usize) -
     let base = RehearsalBase {
         store: leader.store(),
         expiry_floor: Default::default(),
+        reads: None,
         overlays: &results.overlays(leader.position().index(), last).unwrap(),
     };
     let prepared = rehearsing(&RehearsalControl::default(), entry_bytes, |it| {
@@ -187,6 +188,7 @@ fn an_endless_script_is_left_out_of_a_cancelled_rehearsal() {
     let base = RehearsalBase {
         store: leader.store(),
         expiry_floor: Default::default(),
+        reads: None,
         overlays: &[],
     };
     let groups = [script("while true do end")];

@@ -1,0 +1,69 @@
+//! This node's settings of eviction, and whether they have just been approved.
+
+use std::sync::Mutex;
+use std::time::Duration;
+
+use kvd_core::lock::Locked as _;
+use tokio::sync::watch;
+use tokio::time::Instant;
+
+use crate::config::{CacheMemory, CacheRule, Values};
+use crate::env::Watched as _;
+use crate::node::judge::report::CacheReport;
+
+/// An approval must reach the leader, but not outlast the state that it was given for.
+const APPROVAL_TIME: Duration = Duration::from_secs(10);
+
+/// What the settings ask of eviction.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(in crate::node) struct CacheOptions {
+    /// `None` if eviction is off.
+    pub(in crate::node) rule: Option<CacheRule>,
+    pub(in crate::node) memory: CacheMemory,
+}
+
+#[derive(Default)]
+pub(in crate::node) struct CacheSettings {
+    options: watch::Sender<CacheOptions>,
+    /// The rule that has last passed the guard or been confirmed, and when.
+    approval: Mutex<Option<(CacheRule, Instant)>>,
+}
+
+impl CacheSettings {
+    pub(in crate::node) fn configure(&self, settings: &Values, memory: CacheMemory) {
+        self.options.send_replace(CacheOptions {
+            rule: settings.cache_rule(),
+            memory,
+        });
+    }
+
+    pub(in crate::node) fn options(&self) -> CacheOptions {
+        self.options.current()
+    }
+
+    pub(in crate::node) fn changes(&self) -> watch::Receiver<CacheOptions> {
+        self.options.subscribe()
+    }
+
+    /// Lets the leader put `rule` in force, while it is this node's rule.
+    pub(in crate::node) fn approve(&self, rule: CacheRule) {
+        *self.approval.locked() = Some((rule, Instant::now()));
+    }
+
+    /// An approval serves one change of the rule in force.
+    pub(in crate::node) fn end_approval(&self, rule: &CacheRule) {
+        self.approval
+            .locked()
+            .take_if(|(approved, _)| approved == rule);
+    }
+
+    pub(in crate::node) fn is_approved(&self, rule: &CacheRule) -> bool {
+        let approval = self.approval.locked();
+        matches!(&*approval, Some((approved, at)) if approved == rule && at.elapsed() < APPROVAL_TIME)
+    }
+
+    pub(super) fn report(&self) -> Option<CacheReport> {
+        let rule = self.options().rule?;
+        Some(CacheReport::of(&rule, self.is_approved(&rule)))
+    }
+}
