@@ -186,3 +186,31 @@ fn sentinel_clients_survive_the_leaders_death() {
     nodes[0].kill();
     assert_succeed(applications.map(Application::closing_input));
 }
+
+#[test]
+fn a_full_cache_costs_its_neighbouring_queues_no_job_through_a_failover() {
+    const LIMIT_BYTES: u64 = 512 << 10;
+    let _shared = shared();
+    let temp = tempfile::tempdir().unwrap();
+    let limit = format!("--max-cache-bytes={LIMIT_BYTES}");
+    let policy = "--maxmemory-policy=allkeys-lru";
+    let flags = [QUICK_TIMEOUTS, policy, &limit, "--cache-prefixes=cache:"];
+    let mut nodes = cluster_with(temp.path(), &["redb"; 3], &flags);
+    let first = leader(&nodes);
+    nodes.swap(0, first);
+    let ready = |script: &str| {
+        let mut application = Application::start(script, &nodes, temp.path());
+        until("the script is ready", || {
+            application.output().contains("ready for the kill")
+        });
+        application
+    };
+    let queue = ready("shared_queue.js");
+    let cache = ready(&format!("shared_cache.py {LIMIT_BYTES}"));
+    let evicted = nodes[2].info_number("evicted_keys");
+    nodes[0].kill();
+    assert_succeed([cache.closing_input()]);
+    assert!(nodes[2].info_number("evicted_keys") > evicted);
+    assert_succeed([queue.closing_input()]);
+    assert_equal_replicas(&nodes[1..]);
+}

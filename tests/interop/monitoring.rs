@@ -10,6 +10,8 @@ use serde_json::{Value, json};
 
 use crate::programs::client_script;
 
+const CACHE: [&str; 2] = ["--maxmemory-policy=allkeys-lru", "--max-cache-bytes=64mb"];
+
 fn succeeds(command: &mut Command) {
     let output = command.output().expect("the program is installed");
     let said = [output.stdout, output.stderr].concat();
@@ -33,9 +35,12 @@ fn the_status_page_follows_a_cluster_as_its_members_die() {
 }
 
 #[test]
-fn the_status_page_shows_every_shard() {
+fn the_status_page_shows_every_shard_and_the_cache() {
     let (_shared, temp) = (shared(), tempfile::tempdir().unwrap());
-    let (mut first, port) = http::listening(Node::new(temp.path(), "first", "redb"), "127.0.0.1");
+    let (mut first, port) = http::listening(
+        Node::new(temp.path(), "first", "redb").with(&CACHE),
+        "127.0.0.1",
+    );
     first.start();
     let second = shards::start(temp.path(), 1, 1, &["--name", MARKUP_NAME]).remove(0);
     first.client().call(&["SET", "a", "1"]);
@@ -113,16 +118,21 @@ fn dashboard_queries() -> Vec<String> {
         .collect()
 }
 
-fn needs_shards_or_archive(query: &str) -> bool {
-    query.contains("kvd_shard") || query.contains("kvd_archive_")
+/// Whether its metric exists only with shards, an archive or eviction.
+fn is_optional(query: &str) -> bool {
+    ["kvd_shard", "kvd_archive_", "kvd_cache_"]
+        .iter()
+        .any(|prefix| query.contains(prefix))
 }
 
 #[test]
-fn prometheus_fills_the_panels_of_shards_and_the_archive() {
+fn prometheus_fills_the_panels_of_shards_the_archive_and_the_cache() {
     let (_shared, temp) = (shared(), tempfile::tempdir().unwrap());
     let archive = temp.path().join("archive");
     let nodes = ["a", "b", "c"].map(|name| {
-        let node = Node::new(temp.path(), name, "redb").with(&["--archive", text(&archive)]);
+        let node = Node::new(temp.path(), name, "redb")
+            .with(&["--archive", text(&archive)])
+            .with(&CACHE);
         let (mut node, port) = http::listening(node, "127.0.0.1");
         node.start();
         (node, port)
@@ -130,8 +140,12 @@ fn prometheus_fills_the_panels_of_shards_and_the_archive() {
     let prometheus = Prometheus::start(temp.path(), &nodes.each_ref().map(|(_, port)| *port));
     shards::add(&nodes[0].0, &nodes[1].0);
     let mut queries = dashboard_queries();
-    queries.retain(|query| needs_shards_or_archive(query));
-    for metric in ["kvd_shard_slots", "kvd_archive_lag_seconds"] {
+    queries.retain(|query| is_optional(query));
+    for metric in [
+        "kvd_shard_slots",
+        "kvd_archive_lag_seconds",
+        "kvd_cache_used_bytes",
+    ] {
         assert!(queries.iter().any(|it| it.contains(metric)), "{metric}");
     }
     for query in queries {
@@ -156,7 +170,7 @@ fn prometheus_fills_the_dashboard_and_notices_a_lost_quorum() {
     prometheus.wait_for("sum(kvd_ready) == 3");
     prometheus.wait_for(&format!("kvd_build_info{{name=`{MARKUP_NAME}`}}"));
     let mut queries = dashboard_queries();
-    queries.retain(|query| !needs_shards_or_archive(query));
+    queries.retain(|query| !is_optional(query));
     for query in queries {
         // These nodes have no certificate.
         until(&query, || {

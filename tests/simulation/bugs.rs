@@ -43,7 +43,7 @@ pub(crate) enum Rarity {
 }
 
 /// Every bug, by name.
-pub(crate) const ALL: [(&str, Plant, Rarity); 34] = [
+pub(crate) const ALL: [(&str, Plant, Rarity); 37] = [
     ("early-sync", Plant::EarlySync, Rarity::Common),
     ("early-vote", Plant::EarlyVote, Rarity::Common),
     ("forgotten-vote", Plant::ForgottenVote, Rarity::Common),
@@ -102,6 +102,21 @@ pub(crate) const ALL: [(&str, Plant, Rarity); 34] = [
     (
         "kept-backlog",
         Plant::Within("kept_backlog"),
+        Rarity::Common,
+    ),
+    (
+        "evicted-stale-victim",
+        Plant::Within("evicted_stale_victim"),
+        Rarity::Common,
+    ),
+    (
+        "evicted-protected-key",
+        Plant::Within("evicted_protected_key"),
+        Rarity::Common,
+    ),
+    (
+        "drifting-count",
+        Plant::Within("drifting_count"),
         Rarity::Common,
     ),
     ("ended-hang", Plant::Within("ended_hang"), Rarity::Rare),
@@ -164,6 +179,9 @@ impl Plant {
             Plant::Within("served_undecided" | "written_frozen") => Scenario::ShardHistories,
             Plant::Within("kept_pop" | "passed_write" | "paused_write") => Scenario::Impatient,
             Plant::Within("skipped_round" | "next_leaders_round") => Scenario::Unchanged,
+            Plant::Within("evicted_stale_victim" | "evicted_protected_key" | "drifting_count") => {
+                Scenario::Eviction
+            }
             Plant::Within("kept_backlog") => Scenario::Overload,
             Plant::Within("ended_hang") => Scenario::Liveness,
             Plant::InLease(_) | Plant::StoppedClock => Scenario::Leases,

@@ -9,6 +9,7 @@
 //! KVD_PLANT=early-sync cargo test ... -- --seed 42          the same with an injected bug
 //! cargo test ... -- --seed 42 --scripts                     one seed of the scripts scenario
 //! cargo test ... -- --seed 42 --pipelines                   one seed of mixed pipelines
+//! cargo test ... -- --seed 42 --eviction                    one seed of a full cache beside queues
 //! cargo test ... -- --seed 42 --shards                      one seed of the shards scenario
 //! cargo test ... -- --seed 42 --shard-changes               the same with an operator's changes
 //! cargo test ... -- --seed 42 --liveness                    one seed of slow and hung calls
@@ -33,6 +34,7 @@
 )]
 
 mod bugs;
+mod cache;
 mod clients;
 mod clock;
 mod collections;
@@ -79,6 +81,9 @@ const DEGRADED_EVERY: u64 = 5;
 
 /// One seed in this many also runs mixed pipelines. It is odd, so that both kinds of link occur.
 const PIPELINES_EVERY: u64 = 3;
+
+/// One seed in this many also fills a cache. It is odd, since a seed's parity sets the policy.
+const EVICTION_EVERY: u64 = 3;
 
 /// One seed in this many also runs impatient clients.
 const IMPATIENT_EVERY: u64 = 6;
@@ -288,7 +293,7 @@ fn all(part: Part) -> ExitCode {
 }
 
 /// The scenarios of a seed, and how often each runs: a second run checks determinism.
-fn scenarios(seed: u64, first: u64) -> [(Scenario, usize); 13] {
+fn scenarios(seed: u64, first: u64) -> [(Scenario, usize); 14] {
     let every = |seeds: u64| usize::from((seed - first).is_multiple_of(seeds));
     // Only even seeds run all workloads, and have five voters in the liveness scenario.
     let is_first_even = seed == first.next_multiple_of(2);
@@ -313,6 +318,7 @@ fn scenarios(seed: u64, first: u64) -> [(Scenario, usize); 13] {
         (Scenario::Leases, every(LEASES_EVERY)),
         (Scenario::Unchanged, every(LEASES_EVERY)),
         (Scenario::Pipelines, every(PIPELINES_EVERY)),
+        (Scenario::Eviction, every(EVICTION_EVERY)),
         (Scenario::Scripts, every(SCRIPTS_EVERY)),
         (Scenario::RandomFaults, 1 + usize::from(is_first_even)),
     ]

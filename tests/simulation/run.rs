@@ -7,12 +7,14 @@ use std::time::Duration;
 use kvd::env::Random;
 use kvd::resp::Reply;
 use kvd_tests::history::{Op, Record, keys};
+use kvd_tests::workloads::cache::CLIENTS as CACHE_CLIENTS;
 use kvd_tests::workloads::pipelines::CLIENTS as PIPELINE_CLIENTS;
 use tokio::time::{Instant, sleep, timeout};
 use tracing_subscriber::filter::Targets;
 use tracing_subscriber::layer::{Layer as _, SubscriberExt as _};
 use tracing_subscriber::util::SubscriberInitExt as _;
 
+use crate::cache::CacheLoad;
 use crate::clients::{self, Client};
 use crate::collections::Collections;
 use crate::net::{MONITOR, Wires};
@@ -162,6 +164,8 @@ async fn live(seed: u64, scenario: Scenario) -> Result<String, String> {
         let short = |n| (n, Duration::from_millis(45 + random.next() % 25));
         world.election_timeouts = (0..MEMBERS).map(short).collect();
     }
+    let cache = (scenario == Scenario::Eviction).then(|| CacheLoad::new(seed));
+    world.eviction_policy = cache.as_ref().map(CacheLoad::policy);
     world.start_all().await?;
     world.look()?;
     let calm = Random::from_seed(random.next());
@@ -172,7 +176,7 @@ async fn live(seed: u64, scenario: Scenario) -> Result<String, String> {
     // Even seeds leave the strings to one client, and run the other workloads instead.
     let (string_clients, collections) = if pipelines.is_some() {
         (1, None)
-    } else if seed.is_multiple_of(2) {
+    } else if seed.is_multiple_of(2) || cache.is_some() {
         (1, Some(Collections::create(&wires.at(ADMIN), 0).await?))
     } else {
         (CLIENTS, None)
@@ -210,6 +214,14 @@ async fn live(seed: u64, scenario: Scenario) -> Result<String, String> {
             tokio::spawn(pipelines.clone().run(id, net, stop.clone(), random))
         }));
     }
+    if let Some(cache) = &cache {
+        cache.add_appends(world.lock().await.take_appends());
+        clients.extend((0..CACHE_CLIENTS).map(|id| {
+            let net = wires.at(ADMIN + 1 + id);
+            let random = Random::from_seed(random.next());
+            tokio::spawn(cache.clone().run(id, net, stop.clone(), random))
+        }));
+    }
     let asking = tokio::spawn(clients::ask_who_is_back(
         world.lock().await.back.subscribe(),
         wires.at(ADMIN + 1 + CLIENTS),
@@ -223,10 +235,14 @@ async fn live(seed: u64, scenario: Scenario) -> Result<String, String> {
         stop.clone(),
     ));
     let (watched, heals) = (world.clone(), stop.clone());
+    let logged_cache = cache.clone();
     let mut watch = tokio::spawn(async move {
         loop {
             let mut world = watched.lock().await;
             world.look()?;
+            if let Some(cache) = &logged_cache {
+                cache.add_appends(world.take_appends());
+            }
             if !heals.load(Ordering::Relaxed) {
                 world.strike().await;
             }
@@ -288,6 +304,13 @@ async fn live(seed: u64, scenario: Scenario) -> Result<String, String> {
     if has_leases() {
         counts.push(("faults-under-lease", world.faults_under_lease));
     }
+    if let Some(cache) = &cache {
+        let members: Vec<_> = (0..MEMBERS).filter(|n| world.outside != Some(*n)).collect();
+        let counted = cache.check_counts(&wires.at(ADMIN), &members).await;
+        cache.add_appends(world.take_appends());
+        counts.push(("evicted-keys", cache.check()?));
+        counted?;
+    }
     if let Some(collections) = &collections {
         counts.extend(collections.check(&wires.at(ADMIN), member).await?);
     }
@@ -321,6 +344,8 @@ pub(crate) enum Scenario {
     RandomFaults,
     /// Random faults under mixed pipelines. Three seeds in four have long links between members.
     Pipelines,
+    /// Random faults under a full cache, beside the queues and locks.
+    Eviction,
     /// See [`scripts`].
     Scripts,
     /// See [`shards`].
@@ -349,7 +374,8 @@ pub(crate) enum Scenario {
 
 impl Scenario {
     /// Each with its command-line option, except the default.
-    pub(crate) const OPTIONS: [(Scenario, &str); 13] = [
+    pub(crate) const OPTIONS: [(Scenario, &str); 14] = [
+        (Scenario::Eviction, "--eviction"),
         (Scenario::Unchanged, "--unchanged"),
         (Scenario::Leases, "--leases"),
         (Scenario::Overload, "--overload"),
@@ -396,7 +422,9 @@ pub(crate) fn run(seed: u64, scenario: Scenario) -> Result<String, String> {
         .build()
         .map_err(|error| error.to_string())?;
     match scenario {
-        Scenario::RandomFaults | Scenario::Pipelines => runtime.block_on(live(seed, scenario)),
+        Scenario::RandomFaults | Scenario::Pipelines | Scenario::Eviction => {
+            runtime.block_on(live(seed, scenario))
+        }
         Scenario::Degraded => runtime.block_on(degraded::run(seed)),
         Scenario::Impatient => runtime.block_on(impatient::run(seed)),
         Scenario::Upkeep => runtime.block_on(upkeep::run(seed)),

@@ -18,6 +18,8 @@ use kvd::raft::transport::NoAuth;
 use kvd::resp::Reply;
 use kvd::server::RespServer;
 use kvd::storage::{Caps, Costs, Engine as _, MemoryEngine};
+use kvd_core::eviction::Policy;
+use kvd_tests::workloads::cache;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
@@ -90,6 +92,8 @@ pub(crate) struct World {
     pub(crate) job_time: Duration,
     pub(crate) max_log_bytes: u64,
     pub(crate) maxmemory: usize,
+    /// Makes the members a cache, with the limit and the prefix of that workload.
+    pub(crate) eviction_policy: Option<Policy>,
     pub(crate) write_timeout: Duration,
     /// The members whose election timeout is not the default.
     pub(crate) election_timeouts: BTreeMap<usize, Duration>,
@@ -196,6 +200,7 @@ impl World {
             max_log_bytes: 6000,
             // The smallest budget, so that checkpoints come all the time.
             maxmemory: 1,
+            eviction_policy: None,
             write_timeout: Duration::from_secs(5),
             election_timeouts: BTreeMap::new(),
             heartbeat_interval: None,
@@ -260,6 +265,11 @@ impl World {
             let factor = election_timeout.div_duration_f64(settings.election_timeout);
             settings.heartbeat_interval = settings.heartbeat_interval.mul_f64(factor);
             settings.election_timeout = *election_timeout;
+        }
+        if self.eviction_policy.is_some() {
+            settings.maxmemory_policy = self.eviction_policy;
+            settings.max_cache_bytes = Some(cache::LIMIT_BYTES);
+            settings.cache_prefixes = vec![cache::PREFIX.to_owned()];
         }
         if let Some(interval) = self.heartbeat_interval {
             settings.heartbeat_interval = interval;

@@ -291,6 +291,11 @@ impl Node {
         self
     }
 
+    /// Replaces the flags that were added, from the next start on.
+    pub fn set_flags(&mut self, flags: &[&str]) {
+        self.extra = flags.iter().map(|flag| (*flag).to_owned()).collect();
+    }
+
     /// On redb, stores nearly every checkpoint as a delta, as a large node would.
     #[must_use]
     pub fn with_deltas(self) -> Self {

@@ -10,6 +10,7 @@ mod cluster;
 mod commands;
 mod dialogue;
 mod durability;
+mod eviction;
 mod operations;
 mod plugins;
 mod preload;

@@ -500,3 +500,30 @@ fn the_choice_of_redis_survives_a_kill_at_every_step() {
         container.client().asks("GET state", "kvd");
     }
 }
+
+#[test]
+fn a_cache_is_imported_whole_and_then_held_to_its_limit() {
+    let _shared = shared();
+    let image = Image::new();
+    let volume = image.volume();
+    let writes = ["SET page x EX 100000", "RPUSH jobs a", "SAVE"];
+    run_redis("redis-server", &volume, &[], &writes);
+    let flags = ["--maxmemory", "128mb", "--maxmemory-policy", "volatile-lfu"];
+    let container = image.run(&volume, &[], &flags);
+    let mut client = container.client();
+    client.asks("GET page", "x");
+    let value = "x".repeat(1 << 20);
+    for number in 0..140 {
+        let reply = client.call(&["SET", &format!("k{number}"), &value, "EX", "100000"]);
+        assert_eq!(shown(&reply), "OK");
+    }
+    until("the oldest key is evicted", || {
+        shown(&client.run("EXISTS page")) == "0"
+    });
+    client.asks("LLEN jobs; EXISTS k139", "1; 1");
+    let info = shown(&client.run("INFO memory"));
+    assert_says(
+        &info,
+        &["maxmemory:134217728", "maxmemory_policy:volatile-lfu"],
+    );
+}

@@ -6,6 +6,7 @@
 //! with [`Workloads::begin`] and [`Workloads::end`].
 
 mod bank;
+pub mod cache;
 mod delivery;
 mod exchange;
 mod lock;

@@ -14,6 +14,7 @@ async function scenario(page) {
   await shows(page, "#banner", "Healthy: all members of 2 shards");
   await shows(page, "#shards tr:first-child", /shard0this shardup.*75\.0%/);
   await shows(page, "#shards tr:last-child", /12288–1638325\.0%1.*<img.*1 of 1/);
+  await shows(page, "#cache", /of 64 MiB.*allkeys-lru, 0 evicted/);
 
   process.kill(Number(pid), "SIGKILL");
   await shows(page, "#banner", "Degraded: shard1 is down");

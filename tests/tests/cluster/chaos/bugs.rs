@@ -5,8 +5,9 @@ use std::time::Duration;
 
 use kvd_tests::{Node, leader, pause, shared, until};
 
+use super::cache::CacheLoad;
 use super::clients::{Plant, Shared};
-use super::cluster::Cluster;
+use super::cluster::{Cluster, ELECTION_MS};
 use super::report::Report;
 use super::staying::{Deposition, StayingReaders};
 use super::{read_all, work};
@@ -123,4 +124,39 @@ fn the_checker_detects_ignored_syncs_after_a_power_loss() {
     read_all(&cluster, &mut record);
     let error = record.check().unwrap_err();
     assert!(error.contains("no order explains"), "{error}");
+}
+
+#[test]
+fn the_checker_detects_a_stale_victim_a_protected_key_and_a_drifting_count() {
+    let _shared = shared();
+    for (bug, finding) in [
+        ("evicted_stale_victim", "the log evicts none of its values"),
+        ("evicted_protected_key", "the protected key"),
+        ("drifting_count", "the count is"),
+    ] {
+        let temp = tempfile::tempdir().unwrap();
+        let report = Mutex::new(Report::new());
+        let mut cluster = Cluster::start(temp.path(), &ENGINES, &report);
+        let cache = CacheLoad::new(temp.path(), 1);
+        // The archive begins with a client's first write.
+        cluster.nodes[0].client().run("SET first 1");
+        for node in &mut cluster.nodes {
+            cache.configure(node);
+            node.set_env("PLANT", Some(bug));
+        }
+        cluster.restart_with_timeout(ELECTION_MS);
+        CacheLoad::await_start(&cluster.nodes);
+        let mut shared = Shared::new(addrs(&cluster), &report);
+        shared.cache = Some(&cache);
+        let mut checked = Ok(0);
+        until("the bug has had an effect", || {
+            work(&shared, 1, || {
+                pause("the cache turns over", Duration::from_secs(1))
+            });
+            checked = cache.check(&cluster.nodes);
+            checked.is_err()
+        });
+        let error = checked.unwrap_err();
+        assert!(error.contains(finding), "{bug}: {error}");
+    }
 }

@@ -12,6 +12,7 @@ use kvd_tests::{Client, pause};
 use rand::rngs::StdRng;
 use rand::{Rng as _, SeedableRng as _};
 
+use super::cache::CacheLoad;
 use super::collections::Collections;
 use super::documents::Author;
 use super::pipelines::PipelineLoad;
@@ -42,6 +43,8 @@ pub(super) struct Shared<'a> {
     pub(super) collections: Option<&'a Collections>,
     /// The mixed pipelines, if they run too.
     pub(super) pipelines: Option<&'a PipelineLoad>,
+    /// The clients of a full cache, if they run too.
+    pub(super) cache: Option<&'a CacheLoad>,
     /// The readers that stay on their members, if they run too.
     pub(super) staying: Option<&'a StayingReaders>,
     /// The clients that write and query indexed documents.
@@ -61,6 +64,7 @@ impl<'a> Shared<'a> {
             record: Mutex::default(),
             collections: None,
             pipelines: None,
+            cache: None,
             staying: None,
             authors: &[],
             report,

@@ -3,6 +3,7 @@
 //! By default each kind of fault is injected once. `tests/soak chaos` runs for ten minutes.
 
 mod bugs;
+mod cache;
 mod clients;
 mod cluster;
 mod collections;
@@ -26,6 +27,7 @@ use std::time::{Duration, Instant};
 use kvd::outcome::Fate;
 use kvd::resp::Reply;
 use kvd_tests::history::{self, Op, Record, keys};
+use kvd_tests::workloads::cache::CLIENTS as CACHE_CLIENTS;
 use kvd_tests::workloads::pipelines::CLIENTS as PIPELINE_CLIENTS;
 use kvd_tests::{
     Node, assert_equal_replicas, env_number, leader, leave_out, pause, repository, shared, until,
@@ -33,6 +35,7 @@ use kvd_tests::{
 use rand::rngs::StdRng;
 use rand::{Rng as _, SeedableRng as _};
 
+use self::cache::CacheLoad;
 use self::clients::{Shared, Worker};
 use self::cluster::{Cluster, ELECTION_MS};
 use self::collections::Collections;
@@ -99,6 +102,8 @@ struct Stretch<'a> {
     has_long_links: bool,
     /// The members read at the level `lease`, and readers stay on deposed leaders.
     has_leases: bool,
+    /// The members evict the keys of a small cache.
+    has_cache: bool,
     report: &'a Mutex<Report>,
 }
 
@@ -113,6 +118,7 @@ impl Stretch<'_> {
         told += &seconds.unwrap_or_default();
         told += &format!(" KVD_CHAOS_LONG_LINKS={}", u8::from(self.has_long_links));
         told += &format!(" KVD_CHAOS_LEASES={}", u8::from(self.has_leases));
+        told += &format!(" KVD_CHAOS_CACHE={}", u8::from(self.has_cache));
         if self.has_leases {
             told += &format!(" KVD_CHAOS_ELECTION_MS={}", self.election_ms());
         }
@@ -154,12 +160,22 @@ impl Stretch<'_> {
         }
         let authors = documents::INDEXES.map(|index| Mutex::new(Author::new(index, self.seed)));
         let staying = StayingReaders::new(engines.len());
+        let cache = CacheLoad::new(temp.path(), self.seed);
         let mut shared = Shared::new(addrs, self.report);
+        shared.cache = self.has_cache.then_some(&cache);
         shared.staying = self.has_leases.then_some(&staying);
         shared.collections = Some(&collections);
         shared.pipelines = Some(&pipelines);
         shared.authors = &authors;
         let done = catch_unwind(AssertUnwindSafe(|| {
+            if self.has_cache {
+                cluster
+                    .nodes
+                    .iter_mut()
+                    .for_each(|node| cache.configure(node));
+                cluster.restart_with_timeout(ELECTION_MS);
+                CacheLoad::await_start(&cluster.nodes);
+            }
             if self.has_leases {
                 for node in &mut cluster.nodes {
                     node.set_env("KVD_READ_LEVEL", Some("lease"));
@@ -281,6 +297,15 @@ impl Stretch<'_> {
                 pipelines.overlapped() as u64,
             );
         }
+        if let Some(cache) = shared.cache {
+            let noticed = cache
+                .check(&cluster.nodes)
+                .unwrap_or_else(|error| panic!("{error}"));
+            self.report
+                .lock()
+                .unwrap()
+                .exercised(vec![("evicted-keys", noticed)]);
+        }
         for author in shared.authors {
             let count = author.lock().unwrap().settle(&cluster.nodes);
             self.report.lock().unwrap().exercised(vec![count]);
@@ -321,6 +346,11 @@ fn work<'a>(shared: &'a Shared<'a>, seed: u64, meanwhile: impl FnOnce()) -> Vec<
         if let Some(pipelines) = shared.pipelines {
             for id in 0..PIPELINE_CLIENTS {
                 scope.spawn(move || pipelines.run(shared, id, seed * CLIENTS + id as u64));
+            }
+        }
+        if let Some(cache) = shared.cache {
+            for id in 0..CACHE_CLIENTS {
+                scope.spawn(move || cache.run(shared, id, seed * CLIENTS + id as u64));
             }
         }
         if let Some(staying) = shared.staying {
@@ -393,6 +423,7 @@ fn histories_of_real_processes_under_faults_are_linearizable() {
             seed: seed + n,
             has_long_links: env_number("KVD_CHAOS_LONG_LINKS").unwrap_or(n % 2) != 0,
             has_leases: env_number("KVD_CHAOS_LEASES").map_or(n % 3 == 2, |leases| leases != 0),
+            has_cache: env_number("KVD_CHAOS_CACHE").map_or(n % 3 == 1, |cache| cache != 0),
             report: &report,
         };
         let well = stretch.run();
@@ -433,6 +464,7 @@ fn overlapping_entries_on_long_links_survive_changes_of_leader() {
         seed: env_number("KVD_SEED").unwrap_or(1),
         has_long_links: true,
         has_leases: false,
+        has_cache: false,
         report: &report,
     };
     let is_clean = stretch.run();
@@ -452,11 +484,41 @@ fn readers_that_stay_on_a_deposed_leader_see_nothing_stale_under_leases() {
         seed: env_number("KVD_SEED").unwrap_or(1),
         has_long_links: false,
         has_leases: true,
+        has_cache: false,
         report: &report,
     };
     let is_clean = stretch.run();
     println!("{}", report.lock().unwrap());
     assert!(is_clean, "a consistency check failed");
+}
+
+/// Nor does the default run have a cache.
+#[test]
+fn a_full_cache_loses_only_logged_victims_beside_queues_and_locks() {
+    let _shared = shared();
+    let report = Mutex::new(Report::new());
+    let stretch = Stretch {
+        engines: "redb,sled,fjall",
+        faults: &[
+            "kill-leader",
+            "isolate-leader",
+            "pause-leader",
+            "power-all",
+            "handover",
+            "replace",
+        ],
+        seconds: None,
+        seed: env_number("KVD_SEED").unwrap_or(1),
+        has_long_links: false,
+        has_leases: false,
+        has_cache: true,
+        report: &report,
+    };
+    let is_clean = stretch.run();
+    let report = report.lock().unwrap();
+    println!("{report}");
+    assert!(is_clean, "a consistency check failed");
+    assert!(!report.idle_workloads().contains(&"evicted-keys"));
 }
 
 /// The origin of a forwarded write learns its outcome from its own log, but cannot see entries that
