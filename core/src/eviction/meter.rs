@@ -183,8 +183,7 @@ impl CacheMeter {
         };
         let mut found = Vec::new();
         let mut roster_bytes = 0;
-        let scanned = Databases::read(&view).map_err(Failure::from);
-        let scanned = scanned.and_then(|databases| {
+        let scanned = Databases::read(&view).and_then(|databases| {
             let next = scan_step(&view, &databases, &scope, from, &mut |candidate| {
                 found.push(Change::of(candidate, 1, has_roster));
                 roster_bytes += roster::memory_for(candidate.key);
