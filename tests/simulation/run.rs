@@ -150,6 +150,25 @@ pub(crate) async fn form_cluster(wires: &Arc<Wires>, count: usize) -> Result<(),
     Ok(())
 }
 
+/// Unless a random fault has done so, cuts the power of a member whose engine keeps deltas through that.
+async fn crash_with_deltas(world: &tokio::sync::Mutex<World>) -> Result<(), String> {
+    let until = Instant::now() + FAULT_TIME;
+    while Instant::now() < until {
+        let mut world = world.lock().await;
+        if world.crashes_with_deltas > 0 {
+            break;
+        }
+        world.heal();
+        world.start_all().await?;
+        if let Some(n) = world.member_with_deltas() {
+            world.crash(n).await;
+        }
+        drop(world);
+        sleep(Duration::from_millis(100)).await;
+    }
+    Ok(())
+}
+
 async fn live(seed: u64, scenario: Scenario) -> Result<String, String> {
     let temp = tempfile::tempdir().map_err(|error| error.to_string())?;
     let random = Random::from_seed(seed);
@@ -260,6 +279,9 @@ async fn live(seed: u64, scenario: Scenario) -> Result<String, String> {
         while Instant::now() < until {
             sleep(Duration::from_millis(50 + calm.next() % 1200)).await;
             world.lock().await.fault().await?;
+        }
+        if scenario == Scenario::RandomFaults {
+            crash_with_deltas(&world).await?;
         }
         say!("all heals");
         let mut healed = world.lock().await;

@@ -336,6 +336,10 @@ impl World {
         }
     }
 
+    pub(crate) fn member_with_deltas(&self) -> Option<usize> {
+        (self.members.iter()).position(|member| engine::has_deltas(&member.engine))
+    }
+
     /// Shuts one member down gracefully.
     async fn stop(&mut self, n: usize) {
         let member = &mut self.members[n];
