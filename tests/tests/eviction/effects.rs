@@ -38,6 +38,8 @@ fn a_full_cache_loses_only_its_own_keys_and_reports_them() {
         &format!("kvd_evicted_keys_total {evicted}"),
         &format!("kvd_cache_limit_bytes {LIMIT_BYTES}"),
         "kvd_cache_used_bytes 10",
+        "\nkvd_eviction_held 0",
+        "\nkvd_eviction_throttled_seconds_total ",
         "kvd_eviction_info{policy=\"allkeys-lru\",state=\"on\"} 1",
     ] {
         assert!(metrics.contains(line), "{line}: {metrics}");
