@@ -71,7 +71,8 @@ impl CacheLoad {
             };
             let (_, groups) = entry::decode(proposal.bytes).expect("kvd has written it");
             for group in groups {
-                let (mut commands, mut args) = (group.commands(), Vec::new());
+                let mut commands = group.commands();
+                let mut args = Vec::new();
                 while commands.next_into(&mut args).expect("kvd has written it") {
                     for command in as_text(&args) {
                         let words: Vec<_> = command.iter().map(String::as_str).collect();
@@ -143,7 +144,8 @@ fn as_text(args: &[&[u8]]) -> Vec<Vec<String>> {
     };
     let victims = Vec::<Victim>::decode(victims).expect("kvd has written it");
     let words = |victim: Victim| {
-        let (key, index) = (text(&victim.key), victim.index.to_string());
+        let key = text(&victim.key);
+        let index = victim.index.to_string();
         vec!["EVICT".to_owned(), key, "WRITTEN".to_owned(), index]
     };
     victims.into_iter().map(words).collect()

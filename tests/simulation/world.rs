@@ -337,7 +337,9 @@ impl World {
     }
 
     pub(crate) fn member_with_deltas(&self) -> Option<usize> {
-        (self.members.iter()).position(|member| engine::has_deltas(&member.engine))
+        self.members
+            .iter()
+            .position(|member| engine::has_deltas(&member.engine))
     }
 
     /// Shuts one member down gracefully.

@@ -109,7 +109,7 @@ impl CacheMeter {
         (**counted == *scope).then_some(*bytes)
     }
 
-    /// The same for whichever scope is being counted.
+    /// The bytes of the keys in whichever scope is being counted; `None` during the first lap.
     pub fn total_bytes(&self) -> Option<u64> {
         self.total.locked().as_ref().map(|(_, bytes)| *bytes)
     }
@@ -132,7 +132,8 @@ impl CacheMeter {
     /// Must follow a replacement of the store's contents.
     pub fn restart(&self) {
         let mut counting = self.counting.locked();
-        *counting = (counting.take()).map(|old| Counting::new(old.scope, old.roster_bytes_max));
+        let old = counting.take();
+        *counting = old.map(|old| Counting::new(old.scope, old.roster_bytes_max));
         *self.total.locked() = None;
     }
 
@@ -193,12 +194,16 @@ impl CacheMeter {
         });
         drop(view);
         let mut counting = self.counting.locked();
-        let pending = counting.as_mut().and_then(|it| it.pending.take());
+        let pending = counting
+            .as_mut()
+            .and_then(|counting| counting.pending.take());
         let (databases, next) = scanned?;
         let Some((counting, pending)) = counting.as_mut().zip(pending) else {
             return Ok(WalkStep::InLap);
         };
-        let passed = pending.into_iter().filter(|it| it.position() < next);
+        let passed = pending
+            .into_iter()
+            .filter(|change| change.position() < next);
         for change in found.into_iter().chain(passed) {
             *counting.lap.entry(change.space).or_default() += change.bytes;
             counting.change_roster(change);
@@ -342,7 +347,10 @@ impl Counting {
             self.roster.get_or_insert_default();
         }
         let lap = std::mem::take(&mut self.lap);
-        let drift_bytes = (self.total.as_ref()).map_or(0, |total| sum(total) - sum(&lap));
+        let drift_bytes = self
+            .total
+            .as_ref()
+            .map_or(0, |total| sum(total) - sum(&lap));
         self.total = Some(lap);
         WalkStep::LapEnded { drift_bytes }
     }

@@ -93,7 +93,9 @@ impl Prefixes {
             return true;
         }
         // Only the last prefix that is not above the key can begin it.
-        let after = (self.sorted).partition_point(|prefix| prefix.as_bytes() <= key);
+        let after = self
+            .sorted
+            .partition_point(|prefix| prefix.as_bytes() <= key);
         self.sorted[..after]
             .last()
             .is_some_and(|prefix| key.starts_with(prefix.as_bytes()))
@@ -104,7 +106,9 @@ impl Prefixes {
         if self.sorted.is_empty() {
             return !other.sorted.is_empty();
         }
-        (self.sorted.iter()).any(|prefix| !other.cover(prefix.as_bytes()))
+        self.sorted
+            .iter()
+            .any(|prefix| !other.cover(prefix.as_bytes()))
     }
 
     /// Whether storing these in the place of `stored` would protect more keys, and expose none.

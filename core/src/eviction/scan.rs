@@ -86,7 +86,9 @@ pub(super) fn scan_step(
     let Some((space, first_place)) = starts.next() else {
         return Ok(Position::End);
     };
-    let mut next = (starts.next()).map_or(Position::End, |(space, _)| Position::first_of(space));
+    let mut next = starts
+        .next()
+        .map_or(Position::End, |(space, _)| Position::first_of(space));
     let db = databases.with_space(space);
     let first_key = encoding::record_from(space, first_place);
     let end_key = encoding::epoch_from(RECORD, space.checked_add(1));

@@ -64,7 +64,8 @@ impl MemoryPlan {
         maxmemory.unwrap_or(self.default)
     }
 
-    /// The store's share, after `reserved` for other uses. Explicit cache sizes hold even if they exceed the budget.
+    /// The store's share, after `reserved` for other uses. Explicit cache sizes hold even if they
+    /// exceed the budget.
     pub(crate) fn store(&self, maxmemory: Option<usize>, reserved: usize) -> Budget {
         let total = self.total(maxmemory);
         let process = (PROCESS_BYTES + total / READ_POOL_PART).min(total / 2);

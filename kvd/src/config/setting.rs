@@ -39,7 +39,7 @@ pub(super) enum Attribute {
     /// At startup an invalid value is skipped with a warning, because an earlier release ignored the
     /// setting and started with any value.
     Lenient,
-    /// The same, but only for its variable.
+    /// At startup an invalid value of its variable is skipped with a warning.
     LenientVariable,
     /// It is Redis's name for all or part of the named setting.
     ShorthandFor(&'static str),

@@ -100,7 +100,7 @@ impl Resources {
     pub(super) fn reconfigure(&self, settings: &Values) {
         let budgets = Budgets::new(settings);
         *self.budgets() = budgets;
-        (self.cache_settings).configure(settings, budgets.eviction);
+        self.cache_settings.configure(settings, budgets.eviction);
         self.willingness.configure(settings);
         self.wants_lease
             .send_replace(settings.read_level == Consistency::Lease);

@@ -8,7 +8,8 @@ use crate::dialogue::{Dialogue as _, shown};
 
 #[test]
 fn a_full_cache_loses_only_its_own_keys_and_reports_them() {
-    let (_shared, temp) = (shared(), tempfile::tempdir().unwrap());
+    let _shared = shared();
+    let temp = tempfile::tempdir().unwrap();
     let port = kvd_tests::free_port();
     let http_addr = format!("--http-addr=localhost:{port}");
     let node = started(temp.path(), &[LRU, LIMIT, PREFIXES, &http_addr]);
@@ -51,7 +52,8 @@ fn a_full_cache_loses_only_its_own_keys_and_reports_them() {
 
 #[test]
 fn maxmemory_is_the_limit_and_a_volatile_policy_spares_keys_without_a_ttl() {
-    let (_shared, temp) = (shared(), tempfile::tempdir().unwrap());
+    let _shared = shared();
+    let temp = tempfile::tempdir().unwrap();
     let flags = ["--maxmemory", "2mb", "--maxmemory-policy", "volatile-lfu"];
     let node = started(temp.path(), &flags);
     let mut client = node.client();
@@ -67,11 +69,13 @@ fn maxmemory_is_the_limit_and_a_volatile_policy_spares_keys_without_a_ttl() {
 
 #[test]
 fn every_kind_of_read_keeps_a_key_unless_the_policy_or_the_client_says_otherwise() {
-    let (_shared, temp) = (shared(), tempfile::tempdir().unwrap());
+    let _shared = shared();
+    let temp = tempfile::tempdir().unwrap();
     for (policy, keeps) in [("allkeys-lru", true), ("allkeys-lrm", false)] {
         let policy_flag = format!("--maxmemory-policy={policy}");
         let node = started(&temp.path().join(policy), &[&policy_flag, LIMIT]);
-        let (mut client, mut untouching) = (node.client(), node.client());
+        let mut client = node.client();
+        let mut untouching = node.client();
         untouching.asks("CLIENT NO-TOUCH ON", "OK");
         client.asks(
             "MSET get 1 touch 1 script 1 exec 1 ttl 1 quiet 1; HSET hash f 1",
@@ -94,7 +98,8 @@ fn every_kind_of_read_keeps_a_key_unless_the_policy_or_the_client_says_otherwise
 
 #[test]
 fn watch_tracking_indexes_blocked_clients_and_subscribers_see_a_deletion() {
-    let (_shared, temp) = (shared(), tempfile::tempdir().unwrap());
+    let _shared = shared();
+    let temp = tempfile::tempdir().unwrap();
     let node = started(temp.path(), &[LRU, LIMIT, "--notify-keyspace-events=Ke"]);
     let [
         mut client,
@@ -129,11 +134,13 @@ fn watch_tracking_indexes_blocked_clients_and_subscribers_see_a_deletion() {
 
 #[test]
 fn the_cache_is_warm_after_a_crash_and_goes_on_evicting() {
-    let (_shared, temp) = (shared(), tempfile::tempdir().unwrap());
+    let _shared = shared();
+    let temp = tempfile::tempdir().unwrap();
     let mut node = started(temp.path(), &[LRU, LIMIT]);
     fill(&mut node.client(), "k", 0..3000, &[]);
     await_full(&node, LIMIT_BYTES);
-    let (digest, used) = (node.digest(), node.info("used_memory_dataset"));
+    let digest = node.digest();
+    let used = node.info("used_memory_dataset");
     restart(&mut node, &[LRU, LIMIT]);
     await_full(&node, LIMIT_BYTES);
     assert_eq!(node.digest(), digest);
@@ -147,7 +154,8 @@ fn the_cache_is_warm_after_a_crash_and_goes_on_evicting() {
 
 #[test]
 fn a_value_above_the_limit_is_accepted_and_then_evicted() {
-    let (_shared, temp) = (shared(), tempfile::tempdir().unwrap());
+    let _shared = shared();
+    let temp = tempfile::tempdir().unwrap();
     let node = started(temp.path(), &[LRU, LIMIT]);
     let mut client = node.client();
     let value = "x".repeat(5 << 20);

@@ -17,7 +17,8 @@ fn config_set(node: &Node, pairs: &str) -> Reply {
 
 #[test]
 fn a_policy_or_a_limit_alone_evicts_nothing() {
-    let (_shared, temp) = (shared(), tempfile::tempdir().unwrap());
+    let _shared = shared();
+    let temp = tempfile::tempdir().unwrap();
     for (name, flag) in [("a", LRU), ("b", LIMIT), ("c", "--maxmemory=1mb")] {
         let mut node = Node::new(temp.path(), name, "redb").with(&[flag]);
         node.start();
@@ -34,7 +35,8 @@ fn a_policy_or_a_limit_alone_evicts_nothing() {
 
 #[test]
 fn config_set_lowers_the_limit_by_half_at_most_unless_it_is_confirmed() {
-    let (_shared, temp) = (shared(), tempfile::tempdir().unwrap());
+    let _shared = shared();
+    let temp = tempfile::tempdir().unwrap();
     let node = started(temp.path(), &[]);
     let mut client = node.client();
     fill(&mut client, "k", 0..6000, &[]);
@@ -63,7 +65,8 @@ fn config_set_lowers_the_limit_by_half_at_most_unless_it_is_confirmed() {
 
 #[test]
 fn a_budget_does_not_wake_a_dormant_policy_if_that_would_evict_at_once() {
-    let (_shared, temp) = (shared(), tempfile::tempdir().unwrap());
+    let _shared = shared();
+    let temp = tempfile::tempdir().unwrap();
     let node = started(temp.path(), &["--maxmemory-policy=volatile-lru"]);
     let mut client = node.client();
     fill(&mut client, "k", 0..3000, &["EX", "3600"]);
@@ -79,7 +82,8 @@ fn a_budget_does_not_wake_a_dormant_policy_if_that_would_evict_at_once() {
 
 #[test]
 fn the_prefixes_of_a_held_start_are_remembered() {
-    let (_shared, temp) = (shared(), tempfile::tempdir().unwrap());
+    let _shared = shared();
+    let temp = tempfile::tempdir().unwrap();
     let mut node = started(temp.path(), &[]);
     fill(&mut node.client(), "job:", 0..1000, &[]);
     fill(&mut node.client(), "cache:", 0..3000, &[]);
@@ -92,7 +96,8 @@ fn the_prefixes_of_a_held_start_are_remembered() {
 
 #[test]
 fn a_change_of_the_policy_counts_the_keys_again() {
-    let (_shared, temp) = (shared(), tempfile::tempdir().unwrap());
+    let _shared = shared();
+    let temp = tempfile::tempdir().unwrap();
     let volatile = "--maxmemory-policy=volatile-lru";
     let mut node = started(temp.path(), &[volatile, LIMIT]);
     fill(&mut node.client(), "k", 0..3000, &[]);
@@ -111,7 +116,8 @@ fn a_change_of_the_policy_counts_the_keys_again() {
 
 #[test]
 fn a_start_with_missing_or_wider_prefixes_evicts_nothing_until_it_is_confirmed() {
-    let (_shared, temp) = (shared(), tempfile::tempdir().unwrap());
+    let _shared = shared();
+    let temp = tempfile::tempdir().unwrap();
     let mut node = started(temp.path(), &[LRU, LIMIT, PREFIXES]);
     fill(&mut node.client(), "job:", 0..600, &[]);
     fill(&mut node.client(), "cache:", 0..600, &[]);
@@ -138,7 +144,8 @@ fn a_start_with_missing_or_wider_prefixes_evicts_nothing_until_it_is_confirmed()
 
 #[test]
 fn a_variable_that_earlier_versions_ignored_does_not_begin_to_evict_existing_keys() {
-    let (_shared, temp) = (shared(), tempfile::tempdir().unwrap());
+    let _shared = shared();
+    let temp = tempfile::tempdir().unwrap();
     let with_variable = |name| {
         Node::new(temp.path(), name, "redb")
             .with(&["--maxmemory=2mb"])

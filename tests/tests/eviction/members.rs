@@ -13,7 +13,8 @@ use crate::dialogue::Dialogue as _;
 
 #[test]
 fn the_next_leader_goes_on_and_a_member_counts_again_after_a_snapshot() {
-    let (_shared, temp) = (shared(), tempfile::tempdir().unwrap());
+    let _shared = shared();
+    let temp = tempfile::tempdir().unwrap();
     let flags = [LRU, LIMIT, PREFIXES, "--max-log-bytes=64kb"];
     let mut nodes = cluster_with(temp.path(), &["redb", "fjall", "redb"], &flags);
     fill(&mut nodes[1].client(), "job:", 0..500, &["EX", "3600"]);
@@ -46,7 +47,8 @@ fn the_next_leader_goes_on_and_a_member_counts_again_after_a_snapshot() {
 
 #[test]
 fn a_leader_whose_settings_differ_evicts_nothing_and_the_largest_limit_counts() {
-    let (_shared, temp) = (shared(), tempfile::tempdir().unwrap());
+    let _shared = shared();
+    let temp = tempfile::tempdir().unwrap();
     let flags = [&[LRU, LIMIT][..], &[], &[LRU, LIMIT]];
     let mut nodes =
         [0, 1, 2].map(|n| Node::new(temp.path(), &format!("node{n}"), "redb").with(flags[n]));
@@ -68,7 +70,7 @@ fn a_leader_whose_settings_differ_evicts_nothing_and_the_largest_limit_counts() 
 
     // A follower's confirmation reaches the leader.
     for node in &nodes {
-        (node.client()).asks(
+        node.client().asks(
             "CONFIG SET max-cache-bytes 500kb confirm-eviction yes",
             "OK",
         );
@@ -78,7 +80,8 @@ fn a_leader_whose_settings_differ_evicts_nothing_and_the_largest_limit_counts() 
 
 #[test]
 fn eviction_goes_on_after_the_leader_was_killed() {
-    let (_shared, temp) = (shared(), tempfile::tempdir().unwrap());
+    let _shared = shared();
+    let temp = tempfile::tempdir().unwrap();
     let mut nodes = cluster_with(temp.path(), &["redb"; 3], &[LRU, LIMIT, QUICK_TIMEOUTS]);
     nodes.iter().for_each(|node| await_state(node, "on"));
     let dead = leader(&nodes);
@@ -87,7 +90,9 @@ fn eviction_goes_on_after_the_leader_was_killed() {
     let value = "x".repeat(100_000);
     for number in 0..30 {
         until("a leader serves", || {
-            let reply = (survivor.client()).try_call(&["SET", &format!("k{number}"), &value]);
+            let reply = survivor
+                .client()
+                .try_call(&["SET", &format!("k{number}"), &value]);
             reply.is_ok_and(|reply| reply == Reply::Ok)
         });
     }

@@ -67,7 +67,8 @@ fn await_state(node: &Node, state: &str) {
 fn await_hold(node: &Node, reason: &str) {
     until(&format!("eviction is held for '{reason}'"), || {
         let status = format!("{:?}", node.client().call(&["RAFT.STATUS"]));
-        (node.info("eviction_reason")).is_some_and(|given| given.contains(reason))
+        node.info("eviction_reason")
+            .is_some_and(|given| given.contains(reason))
             && status.contains("Degraded: no key is evicted")
     });
     assert_eq!(node.info("eviction_state").unwrap(), "held");

@@ -13,7 +13,8 @@ use crate::operations::archive::{archived, archiving, restored};
 
 #[test]
 fn a_restore_repeats_the_evictions_and_keeps_the_prefixes_and_the_order_of_the_keys() {
-    let (_shared, temp) = (shared(), tempfile::tempdir().unwrap());
+    let _shared = shared();
+    let temp = tempfile::tempdir().unwrap();
     let mut node = archiving(temp.path(), "kvd", &[LRU, LIMIT, PREFIXES]);
     node.start();
     node.client().asks("SET job 1", "OK");
@@ -47,7 +48,8 @@ fn a_restore_repeats_the_evictions_and_keeps_the_prefixes_and_the_order_of_the_k
 
 #[test]
 fn an_import_above_the_limit_is_verified_whole_and_waits_for_a_confirmation() {
-    let (_shared, temp) = (shared(), tempfile::tempdir().unwrap());
+    let _shared = shared();
+    let temp = tempfile::tempdir().unwrap();
     let source = started(&temp.path().join("source"), &[]);
     fill(&mut source.client(), "k", 0..1500, &[]);
     let file = temp.path().join("dump.rdb");
@@ -63,7 +65,8 @@ fn an_import_above_the_limit_is_verified_whole_and_waits_for_a_confirmation() {
 
 #[test]
 fn each_shard_has_its_own_limit_and_counts_the_keys_that_move() {
-    let (_shared, temp) = (shared(), tempfile::tempdir().unwrap());
+    let _shared = shared();
+    let temp = tempfile::tempdir().unwrap();
     let [first, second] = [("a", "--max-cache-bytes=2mb"), ("b", LIMIT)].map(|(name, limit)| {
         let mut node = Node::new(temp.path(), name, "redb").with(&[LRU, PREFIXES, limit]);
         node.start();
@@ -83,7 +86,8 @@ fn each_shard_has_its_own_limit_and_counts_the_keys_that_move() {
 
 #[test]
 fn no_key_moves_to_a_shard_that_may_evict_more_than_its_source() {
-    let (_shared, temp) = (shared(), tempfile::tempdir().unwrap());
+    let _shared = shared();
+    let temp = tempfile::tempdir().unwrap();
     let volatile = "--maxmemory-policy=volatile-lru";
     let sources = [&[LRU, LIMIT, PREFIXES][..], &[volatile, LIMIT], &[]];
     for (number, flags) in sources.into_iter().enumerate() {
@@ -108,7 +112,8 @@ fn no_key_moves_to_a_shard_that_may_evict_more_than_its_source() {
 
 #[test]
 fn a_key_that_moves_keeps_the_protection_of_its_prefixes() {
-    let (_shared, temp) = (shared(), tempfile::tempdir().unwrap());
+    let _shared = shared();
+    let temp = tempfile::tempdir().unwrap();
     let source = started(temp.path(), &[LRU, LIMIT, PREFIXES]);
     await_state(&source, "on");
     let mut plain = Node::new(temp.path(), "plain", "redb");

@@ -20,13 +20,13 @@ const KEY_OVERHEAD_BYTES: u64 = 60;
 pub(crate) enum Figure {
     /// The points by which the hit ratio of one node is below the peer's.
     Hits(Shape),
-    /// The same on three nodes, when a follower answers all requests.
+    /// The points by which three nodes are below the peer, when a follower answers all requests.
     FollowerHits(Shape),
     /// The points by which the hit ratio falls.
     HitsAfter(Outage),
     /// The rate of SETs of new keys at this pipeline depth, against kvd's without eviction.
     Rate(u32),
-    /// The same for a small cache beside many protected keys.
+    /// The relative rate of SETs into a small cache beside many protected keys.
     RateBesideProtected(u32),
     /// The peak resident memory of a cache that is ten times the budget.
     Memory,

@@ -112,8 +112,10 @@ mod tests {
     fn only_a_drifting_trace_leaves_its_first_keys() {
         let shares_keys = |shape| {
             let requests = Trace::new(shape, 100).next_batch(5000);
-            let first: BTreeSet<_> = requests[..100].iter().map(|it| &it.key).collect();
-            requests[4900..].iter().any(|it| first.contains(&it.key))
+            let first: BTreeSet<_> = requests[..100].iter().map(|request| &request.key).collect();
+            requests[4900..]
+                .iter()
+                .any(|request| first.contains(&request.key))
         };
         assert!(shares_keys(Shape::Skewed));
         assert!(!shares_keys(Shape::Drifting));
@@ -122,9 +124,11 @@ mod tests {
     #[test]
     fn a_key_keeps_its_size() {
         let requests = Trace::new(Shape::MixedSizes, 100).next_batch(5000);
-        let keys: BTreeSet<_> = requests.iter().map(|it| &it.key).collect();
-        let sizes: BTreeSet<_> = requests.iter().map(|it| it.value_bytes).collect();
-        let pairs = requests.iter().map(|it| (&it.key, it.value_bytes));
+        let keys: BTreeSet<_> = requests.iter().map(|request| &request.key).collect();
+        let sizes: BTreeSet<_> = requests.iter().map(|request| request.value_bytes).collect();
+        let pairs = requests
+            .iter()
+            .map(|request| (&request.key, request.value_bytes));
         assert_eq!(pairs.collect::<BTreeSet<_>>().len(), keys.len());
         assert_eq!(sizes, BTreeSet::from(MIXED_VALUE_BYTES));
     }

@@ -137,7 +137,8 @@ fn cache_line(eviction: &EvictionStatus) -> String {
         .used_bytes
         .map_or("?".into(), |bytes| HumanBytes(bytes).to_string());
     let limit = HumanBytes(eviction.limit_bytes);
-    let (policy, evicted) = (&eviction.policy, eviction.evicted_keys);
+    let policy = &eviction.policy;
+    let evicted = eviction.evicted_keys;
     let line = format!("Cache: {policy}, {used} of {limit}, {evicted} keys evicted");
     match &eviction.reason {
         Some(reason) => format!("{line}; none now, because {reason}"),

@@ -308,7 +308,8 @@ mod tests {
         let own = lru("c", 10);
         let state = in_force(&own);
         let mut situation = sole(&own, &state);
-        let (volatile, wider) = (rule(Policy::VolatileLru, "c", 10), lru("", 10));
+        let volatile = rule(Policy::VolatileLru, "c", 10);
+        let wider = lru("", 10);
         for (other, text) in [
             (None, "noeviction"),
             (Some(&volatile), "volatile-lru"),

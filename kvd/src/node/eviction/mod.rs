@@ -304,7 +304,7 @@ impl Evictor {
 
     /// How many of the victims apply has dealt with; `None` if that is unknown.
     async fn propose(&self, term: u64, chosen: &[Chosen]) -> Option<usize> {
-        let victims: Vec<Victim> = chosen.iter().map(|it| it.victim.clone()).collect();
+        let victims: Vec<Victim> = chosen.iter().map(|chosen| chosen.victim.clone()).collect();
         let mut batch = GroupBuilder::internal();
         batch.command(&[META_EVICT, &victims.encode()]);
         let applied = self

@@ -325,8 +325,8 @@ fn parameters(settings: &Values) -> BTreeMap<&'static str, String> {
         .writes_dump()
         .then(|| ("dbfilename", dump.display().to_string()));
     // Job libraries warn of a policy, which does nothing without a limit.
-    let dormant =
-        (settings.cache_rule().is_none()).then(|| ("maxmemory-policy", NO_EVICTION.into()));
+    let is_dormant = settings.cache_rule().is_none();
+    let dormant = is_dormant.then(|| ("maxmemory-policy", NO_EVICTION.into()));
     Setting::all()
         .iter()
         .map(|setting| (setting.name.as_str(), setting.show(settings)))

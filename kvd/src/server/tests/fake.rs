@@ -314,10 +314,10 @@ impl Host for Fake {
     }
 
     async fn check_cache_change(&self, change: crate::node::CacheChange) -> Result<(), String> {
-        match change.makes_budget_the_limit && !change.is_confirmed {
-            true => Err("it would evict at once".to_owned()),
-            false => Ok(()),
+        if change.makes_budget_the_limit && !change.is_confirmed {
+            return Err("it would evict at once".to_owned());
         }
+        Ok(())
     }
 
     fn reconfigure(&self, settings: &Values) -> usize {

@@ -547,9 +547,13 @@ impl Executor {
         }
         let rule_key = system_key(RULE_KEY);
         let has_new_cache_state = changes.memtable.get(rule_key.as_slice()).is_some()
-            || (self.databases.as_ref())
+            || self
+                .databases
+                .as_ref()
                 .is_none_or(|before| CacheState::differs(before, &changes.databases));
-        let bytes = (self.cache).apply(&self.store, changes.memtable, mark, &changes.databases)?;
+        let bytes = self
+            .cache
+            .apply(&self.store, changes.memtable, mark, &changes.databases)?;
         self.evicted += changes.evicted;
         self.applied_bytes = self.applied_bytes.saturating_add(bytes);
         self.large_changes =
