@@ -16,6 +16,9 @@ use crate::keyspace::{ReadStamps, UseTime};
 /// A lap takes the keys whose rank is in the lowest part of this many.
 const CUTOFF_PARTS: usize = 5;
 
+/// While writes wait, a lap takes this larger part, which costs fewer reads for each victim.
+const HURRIED_CUTOFF_PARTS: usize = 3;
+
 /// A lap's sample has between half of this many ranks and all of them.
 const SAMPLE_RANKS_MAX: usize = 4096;
 
@@ -46,7 +49,10 @@ pub struct Chooser {
     reads: Option<Arc<ReadStamps>>,
     /// The highest rank that is taken; `None` before the first lap has ended.
     cutoff: Option<u64>,
+    /// The ranks of the candidates that this lap has passed over.
     sample: RankSample,
+    /// How many candidates this lap has taken.
+    taken: usize,
     pool: Vec<Chosen>,
     pool_bytes: u64,
     pool_key_bytes: usize,
@@ -61,6 +67,7 @@ impl Chooser {
             reads: None,
             cutoff: None,
             sample: RankSample::new(),
+            taken: 0,
             pool: Vec::new(),
             pool_bytes: 0,
             pool_key_bytes: 0,
@@ -75,20 +82,21 @@ impl Chooser {
     /// Takes a candidate, or else keeps its rank for the next cutoff.
     pub fn visit(&mut self, candidate: &Candidate<'_>) {
         let rank = self.rank_of(candidate);
-        match candidate.db {
-            Some(db) if self.cutoff >= Some(rank) => self.add(Chosen {
-                victim: Victim {
-                    db,
-                    key: Bytes::copy_from_slice(candidate.key),
-                    index: candidate.meta.modified,
-                    ordinal: candidate.meta.ordinal.into(),
-                },
-                bytes: candidate.bytes,
-                space: candidate.space,
-                rank,
-            }),
-            _ => self.sample.add(rank),
-        }
+        let Some(db) = candidate.db.filter(|_| self.cutoff >= Some(rank)) else {
+            return self.sample.add(rank);
+        };
+        self.taken += 1;
+        self.add(Chosen {
+            victim: Victim {
+                db,
+                key: Bytes::copy_from_slice(candidate.key),
+                index: candidate.meta.modified,
+                ordinal: candidate.meta.ordinal.into(),
+            },
+            bytes: candidate.bytes,
+            space: candidate.space,
+            rank,
+        });
     }
 
     /// Must follow each step of the hand.
@@ -96,7 +104,9 @@ impl Chooser {
         match step {
             WalkStep::InLap => {}
             WalkStep::LapEnded { .. } => {
-                self.cutoff = std::mem::replace(&mut self.sample, RankSample::new()).cutoff();
+                let sample = std::mem::replace(&mut self.sample, RankSample::new());
+                self.cutoff = sample.rank_after(sample.seen / CUTOFF_PARTS);
+                self.taken = 0;
                 self.fruitless_laps += 1;
                 if self.fruitless_laps >= FRUITLESS_LAPS_MAX {
                     self.cutoff = Some(u64::MAX);
@@ -113,8 +123,12 @@ impl Chooser {
 
     /// For writes that wait: does not wait for the end of a long lap whose cutoff is missing or old.
     pub fn hurry(&mut self) {
-        if self.sample.seen >= PARTIAL_LAP_MIN {
-            self.cutoff = self.cutoff.max(self.sample.cutoff());
+        // The sample lacks the candidates that were taken. Without them, each call would raise the cutoff.
+        let visited = self.sample.seen + self.taken;
+        if visited >= PARTIAL_LAP_MIN
+            && let Some(missing) = (visited / HURRIED_CUTOFF_PARTS).checked_sub(self.taken)
+        {
+            self.cutoff = self.cutoff.max(self.sample.rank_after(missing));
         }
     }
 
@@ -198,9 +212,10 @@ impl RankSample {
         }
     }
 
-    fn cutoff(&self) -> Option<u64> {
+    /// The rank that about `count` of those seen are below; `None` if it has seen none.
+    fn rank_after(&self, count: usize) -> Option<u64> {
         let mut ranks = self.ranks.clone();
-        let position = ranks.len().checked_sub(1)? / CUTOFF_PARTS;
+        let position = ranks.len().checked_sub(1)? * count / self.seen;
         Some(*ranks.select_nth_unstable(position).1)
     }
 }

@@ -4,9 +4,9 @@
 //! of a record, and adds it to the *lap* if the hand has passed that record. When the hand reaches the
 //! end, the lap is therefore the count of that moment, although no view has lasted longer than a step.
 //!
-//! The first lap gives the total, which apply keeps up from then on. Later laps find victims, and
-//! each one checks the total. A lap also fills a [`Roster`] in that way, if the keys fit into one. The
-//! hand then walks over the roster, until the keys outgrow it.
+//! The first lap gives the total, which apply keeps up from then on. The leader's later laps find
+//! victims, and each lap over the store checks the total. A lap also fills a [`Roster`] in that way, if
+//! the keys fit into one. The hand then walks over the roster, until the keys outgrow it.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};

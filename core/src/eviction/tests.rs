@@ -418,6 +418,30 @@ fn a_victim_is_found_although_every_key_is_read_all_the_time() {
 }
 
 #[test]
+fn a_lap_in_a_hurry_takes_only_the_lowest_third() {
+    const KEYS: u64 = 400_000;
+    let member = Member::new(scope(Policy::VolatileTtl, &[]));
+    member.says("SET k v EX 100");
+    let mut chooser = Chooser::new(Policy::VolatileTtl);
+    let mut random = StdRng::seed_from_u64(1);
+    member.lap(&mut |model| {
+        for number in 0..KEYS {
+            let mut meta = model.meta;
+            meta.expires_at_ms = Some(random.random_range(0..KEYS));
+            meta.modified = meta.expires_at_ms.unwrap();
+            chooser.visit(&Candidate { meta, ..*model });
+            if number.is_multiple_of(4096) {
+                chooser.hurry();
+            }
+        }
+    });
+    let batches = std::iter::repeat_with(|| chooser.take(u64::MAX));
+    let chosen = batches.take_while(|batch| !batch.is_empty()).flatten();
+    let highest = chosen.map(|chosen| chosen.victim.index).max().unwrap();
+    assert!((30..40).contains(&(100 * highest / KEYS)), "{highest}");
+}
+
+#[test]
 fn a_table_of_another_size_keeps_the_reads() {
     let member = Member::new(scope(Policy::AllKeysLru, &[]));
     member.fill("SET k# v", 0..1000);
