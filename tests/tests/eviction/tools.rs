@@ -64,6 +64,25 @@ fn an_import_above_the_limit_is_verified_whole_and_waits_for_a_confirmation() {
 }
 
 #[test]
+fn settings_that_come_during_an_import_do_not_evict_at_its_end() {
+    let _shared = shared();
+    let temp = tempfile::tempdir().unwrap();
+    let node = started(temp.path(), &[]);
+    let mut client = node.client();
+    fill(&mut client, "k", 0..1500, &[]);
+    client.asks("IMPORT BEGIN token 1 source REPLACE", "OK");
+    client.asks(
+        "CONFIG SET maxmemory-policy allkeys-lru max-cache-bytes 1mb",
+        "OK",
+    );
+    await_state(&node, "paused");
+    client.asks("IMPORT ABORT", "1");
+    await_hold(&node, "import");
+    client.asks("DBSIZE; CONFIG SET confirm-eviction yes", "1500; OK");
+    await_full(&node, LIMIT_BYTES);
+}
+
+#[test]
 fn each_shard_has_its_own_limit_and_counts_the_keys_that_move() {
     let _shared = shared();
     let temp = tempfile::tempdir().unwrap();

@@ -10,6 +10,7 @@ use tokio::time::Instant;
 use crate::config::{CacheMemory, CacheRule, Values};
 use crate::env::Watched as _;
 use crate::node::judge::report::CacheReport;
+use crate::raft::apply::cache::CacheState;
 
 /// An approval must reach the leader, but not outlast the state that it was given for.
 const APPROVAL_TIME: Duration = Duration::from_secs(10);
@@ -25,8 +26,15 @@ pub(in crate::node) struct CacheOptions {
 #[derive(Default)]
 pub(in crate::node) struct CacheSettings {
     options: watch::Sender<CacheOptions>,
-    /// The rule that has last passed the guard or been confirmed, and when.
-    approval: Mutex<Option<(CacheRule, Instant)>>,
+    approval: Mutex<Option<Approval>>,
+}
+
+/// The rule that has last passed the guard or been confirmed.
+struct Approval {
+    rule: CacheRule,
+    /// The imports that had ended. It does not cover the keys of a later one.
+    imports: u64,
+    given_at: Instant,
 }
 
 impl CacheSettings {
@@ -45,25 +53,32 @@ impl CacheSettings {
         self.options.subscribe()
     }
 
-    /// Lets the leader put `rule` in force, while it is this node's rule.
-    pub(in crate::node) fn approve(&self, rule: CacheRule) {
-        *self.approval.locked() = Some((rule, Instant::now()));
+    /// Lets the leader put `rule` in force, while it is this node's rule. It was judged in `state`.
+    pub(in crate::node) fn approve(&self, rule: CacheRule, state: &CacheState) {
+        *self.approval.locked() = Some(Approval {
+            rule,
+            imports: state.ended_imports(),
+            given_at: Instant::now(),
+        });
     }
 
     /// An approval serves one change of the rule in force.
     pub(in crate::node) fn end_approval(&self, rule: &CacheRule) {
         self.approval
             .locked()
-            .take_if(|(approved, _)| approved == rule);
+            .take_if(|approval| approval.rule == *rule);
     }
 
-    pub(in crate::node) fn is_approved(&self, rule: &CacheRule) -> bool {
-        let approval = self.approval.locked();
-        matches!(&*approval, Some((approved, at)) if approved == rule && at.elapsed() < APPROVAL_TIME)
+    pub(in crate::node) fn is_approved(&self, rule: &CacheRule, state: &CacheState) -> bool {
+        self.approval.locked().as_ref().is_some_and(|approval| {
+            approval.rule == *rule
+                && approval.imports == state.imports
+                && approval.given_at.elapsed() < APPROVAL_TIME
+        })
     }
 
-    pub(super) fn report(&self) -> Option<CacheReport> {
+    pub(super) fn report(&self, state: &CacheState) -> Option<CacheReport> {
         let rule = self.options().rule?;
-        Some(CacheReport::of(&rule, self.is_approved(&rule)))
+        Some(CacheReport::of(&rule, self.is_approved(&rule, state)))
     }
 }

@@ -1,10 +1,10 @@
 //! Decides whether keys may be evicted now. It is a pure function, which every member uses for its
 //! status. Only the leader acts on it.
 
-use kvd_core::eviction::{Pause, StoredRule};
+use kvd_core::eviction::{Pause, Scope, StoredRule};
 use kvd_core::level::EVICTION_LEVEL;
 
-use super::guard::{Allowance, Excess, Objection, check_intent};
+use super::guard::{Allowance, Objection, check_intent};
 use crate::config::{CacheRule, NO_EVICTION};
 use crate::node::judge::report::CacheReport;
 use crate::raft::apply::cache::CacheState;
@@ -81,6 +81,7 @@ pub(super) fn decide(situation: &Situation<'_>) -> Decision {
         return Decision::Wait(Wait::Reports);
     }
     match state.pause {
+        Some(Pause::Import) => return decide_during_import(agreed, situation),
         // An approval would otherwise lapse during a long move.
         Some(Pause::Move | Pause::Fence) if !is_in_force => {}
         Some(pause) => return Decision::Wait(Wait::Paused(pause)),
@@ -98,14 +99,38 @@ pub(super) fn decide(situation: &Situation<'_>) -> Decision {
         Ok(true) => Decision::Log(wanted),
         Ok(false) => Decision::Wait(Wait::Count),
         // The prefixes are stored even so, because the start with a higher limit could lack them.
-        Err(Objection::Size(Excess {
-            allowance: Allowance::Half,
-            ..
-        })) if agreed.scope.prefixes.are_narrower_than(state.rule.as_ref()) => {
-            Decision::Log(StoredRule::turned_off(agreed.scope))
+        Err(Objection::Size(_)) if agreed.scope.prefixes.are_narrower_than(state.rule.as_ref()) => {
+            Decision::Log(held_rule(agreed.scope, state))
         }
         Err(objection) => Decision::Held(Hold::Guard(objection)),
     }
+}
+
+/// A rule with `scope` that evicts nothing, and leaves the guard as strict as it is.
+fn held_rule(scope: Scope, state: &CacheState) -> StoredRule {
+    match &state.rule {
+        Some(stored) if stored.is_on() && stored.imports != state.imports => StoredRule {
+            scope,
+            ..stored.clone()
+        },
+        _ => StoredRule::turned_off(scope),
+    }
+}
+
+/// New settings are logged as if they had preceded the import, so the guard protects its keys.
+fn decide_during_import(agreed: CacheRule, situation: &Situation<'_>) -> Decision {
+    let state = situation.state;
+    let stored = state.rule.as_ref();
+    let is_new =
+        !stored.is_some_and(StoredRule::is_on) || agreed.scope.prefixes.are_narrower_than(stored);
+    if is_new && check_intent(&agreed, state, situation.has_ignored_variable).is_ok() {
+        return Decision::Log(StoredRule {
+            scope: agreed.scope,
+            limit_bytes: Some(agreed.limit_bytes),
+            imports: state.ended_imports(),
+        });
+    }
+    Decision::Wait(Wait::Paused(Pause::Import))
 }
 
 /// The end of eviction is logged too, so that the guard applies when it is turned on again.
@@ -185,7 +210,7 @@ impl Wait {
 
 #[cfg(test)]
 mod tests {
-    use kvd_core::eviction::{Policy, Prefixes, Scope};
+    use kvd_core::eviction::{Policy, Prefixes};
 
     use super::*;
 
@@ -342,6 +367,28 @@ mod tests {
         assert!(held_for(&sole(&own, &state)).contains("import"));
         let fits = decide(&sole(&lru("", 100), &state));
         assert!(matches!(fits, Decision::Log(rule) if rule.imports == 1));
+    }
+
+    #[test]
+    fn settings_that_come_during_an_import_or_its_hold_keep_its_keys_and_their_prefixes() {
+        let own = lru("cache:", 99);
+        let wider = stored(&lru("", 99));
+        for (rule, pause) in [
+            (None, Some(Pause::Import)),
+            (Some(wider.clone()), Some(Pause::Import)),
+            (Some(wider), None),
+        ] {
+            let mut state = CacheState {
+                rule,
+                pause,
+                imports: 1,
+            };
+            assert_eq!(decide(&sole(&own, &state)), Decision::Log(stored(&own)));
+            state.rule = Some(stored(&own));
+            state.pause = None;
+            assert!(held_for(&sole(&own, &state)).contains("import"));
+            assert!(held_for(&sole(&lru("", 100), &state)).contains("'cache:'"));
+        }
     }
 
     #[test]

@@ -43,6 +43,7 @@ impl CacheSupervisor {
     pub(super) fn decide(&self, own: Option<&CacheRule>) -> Decision {
         let core = &self.core;
         let cache = core.machine.cache();
+        let state = cache.state();
         let members = core.members();
         let mut heard = vec![core.id];
         let mut peers = Vec::new();
@@ -55,13 +56,13 @@ impl CacheSupervisor {
         }
         decide(&Situation {
             own,
-            is_approved: own.is_some_and(|own| core.cache_settings.is_approved(own)),
+            is_approved: own.is_some_and(|own| core.cache_settings.is_approved(own, &state)),
             has_ignored_variable: self.has_ignored_variable(),
             level: core.feature_level(),
             peers,
             hears_majority: core.is_majority(|id| heard.contains(&id)),
             has_listened: heard.len() >= members.len() || self.uptime() >= core.report_lifetime(),
-            state: &cache.state(),
+            state: &state,
             used_bytes: own.and_then(|own| cache.meter.used_bytes(&own.scope)),
         })
     }
@@ -85,7 +86,7 @@ impl CacheSupervisor {
             && !self.has_ignored_variable()
             && used_bytes.is_some_and(|used| used <= own.limit_bytes)
         {
-            self.core.cache_settings.approve(own.clone());
+            self.core.cache_settings.approve(own.clone(), &state);
         }
     }
 
@@ -127,6 +128,7 @@ impl CacheSupervisor {
     /// refusal.
     pub(in crate::node) async fn check(&self, change: CacheChange) -> Result<(), String> {
         let CacheChange { before, after, .. } = &change;
+        let state = self.core.machine.cache().state();
         if !change.is_confirmed {
             let evicts_less = |before: &CacheRule| {
                 before.scope == after.scope && before.limit_bytes <= after.limit_bytes
@@ -137,7 +139,7 @@ impl CacheSupervisor {
             self.check_against_state(after, change.makes_budget_the_limit)
                 .await?;
         }
-        self.core.cache_settings.approve(change.after);
+        self.core.cache_settings.approve(change.after, &state);
         Ok(())
     }
 

@@ -35,6 +35,12 @@ impl CacheState {
         })
     }
 
+    /// [`Self::imports`] without the one that is running.
+    pub(crate) fn ended_imports(&self) -> u64 {
+        let running = u64::from(self.pause == Some(Pause::Import));
+        self.imports.saturating_sub(running)
+    }
+
     /// Whether the state differs between two tables, apart from its rule.
     pub(crate) fn differs(before: &Databases, after: &Databases) -> bool {
         Pause::of(before) != Pause::of(after)
