@@ -8,7 +8,7 @@ use kvd::resp::Reply;
 use kvd_tests::sharded::sockets::{Sockets, block_on, eventually};
 use kvd_tests::sharded::{Keys, Load, Network as _, fill};
 use kvd_tests::shards::{add, move_slots, status};
-use kvd_tests::{Node, StopAtEnd, built, join, shared, until};
+use kvd_tests::{Node, StopAtEnd, assert_error, built, join, shared, until};
 
 use crate::{HOLD, level_of, release, restart, transfer_leadership};
 
@@ -148,4 +148,33 @@ fn two_shards_upgrade_one_by_one_while_slots_move() {
     });
 
     run.round("at the newest level", true, |_, load| advance(load, 10));
+}
+
+#[test]
+fn a_release_moves_no_key_to_a_shard_that_evicts() {
+    let _shared = shared();
+    let temp = tempfile::tempdir().unwrap();
+    let [source, mut target] = ["source", "target"].map(|name| {
+        let mut node = Node::new(temp.path(), name, "redb");
+        node.run_from(&release());
+        node.start();
+        node
+    });
+    assert_eq!(source.client().run("SET job 1"), Reply::Ok);
+    let name = add(&source, &target);
+    target.set_flags(&["--maxmemory-policy=allkeys-lru", "--max-cache-bytes=1mb"]);
+    restart(&mut target, built());
+    until("the target evicts", || {
+        target.info("eviction_state").as_deref() == Some("on")
+    });
+    let slot = kvd::keyspace::slot(b"job").to_string();
+    let mut reply = Reply::Null;
+    until("the move is decided", || {
+        reply = source
+            .client()
+            .call(&["SHARD", "MOVE", &slot, &slot, &name]);
+        reply.error_prefix() != Some("TRYAGAIN")
+    });
+    assert_error(reply, "may evict keys that the source keeps");
+    assert_eq!(source.client().run("GET job"), Reply::bulk("1"));
 }

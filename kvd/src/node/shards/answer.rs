@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;
 
 use kvd_core::command::Failure;
+use kvd_core::eviction::StoredRule;
 use kvd_core::keyspace::Phase;
 use kvd_core::level::{EVICTION_LEVEL, SHARDS_LEVEL};
 use kvd_core::resp::{Reply, refusal};
@@ -251,12 +252,41 @@ impl ShardNode {
             Step::Protect(_, None) if self.core.machine.cache().state().rule.is_none() => {
                 return Ok(Reply::Ok);
             }
-            Step::Prepare(..) => self.discard_leftovers().await?,
+            Step::Prepare(..) => {
+                Box::pin(self.check_source_can_evict(from)).await?;
+                self.discard_leftovers().await?;
+            }
             Step::Ready(id, _) => self.verify(*id, digest).await?,
             Step::Conclude(id, _) => Box::pin(self.end_overtaken_move(*id)).await?,
             _ => {}
         }
         self.commit(&step).await
+    }
+
+    /// A source below the level of eviction keeps all its keys, and may not know `Step::Protect`.
+    async fn check_source_can_evict(&self, cluster: u128) -> Outcome {
+        let cache = self.core.machine.cache().state();
+        if !cache.rule.as_ref().is_some_and(StoredRule::is_on) {
+            return Ok(());
+        }
+        let table = self.serving_table().await?;
+        let name = &table.state.own().name;
+        let Some(source) = table.state.map.of_cluster(cluster) else {
+            return refusal(format!("ERR {name} does not know the source as a shard"));
+        };
+        let answer = match self.sight(source, &Question::bare(Depth::Local)).await {
+            Ok(answer) => answer,
+            Err(cause) => {
+                return refusal(format!("TRYAGAIN {name} cannot reach the source: {cause}"));
+            }
+        };
+        let level = answer.standing.0.map_or(0, |standing| standing.level);
+        if level < EVICTION_LEVEL.into() {
+            return refusal(format!(
+                "ERR {name} may evict keys that the source keeps; upgrade the source first"
+            ));
+        }
+        Ok(())
     }
 
     /// Compares the stored copy with the source's digest.
