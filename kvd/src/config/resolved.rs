@@ -50,14 +50,18 @@ impl NodeConfig {
         let has_directory = given.contains(&"dir")
             || given.contains(&"directory")
             || values.directory != Path::new(super::DIRECTORY);
+        let has_policy_variable = from_variables.contains(&"maxmemory-policy");
+        let names_policy = given.contains(&"maxmemory-policy") && !has_policy_variable;
         values.redis_layout = redis.layout(as_redis, has_directory);
+        // Like a directive without effect, the policy shows that the settings come from a Redis.
+        values.redis_layout.in_working_directory |= names_policy && !has_directory;
         if values.redis_files {
             values.redis_layout.check()?;
             redis.note_layout_in_use();
         }
         warnings.extend(redis.notice());
         warnings.extend(values.eviction_warning());
-        values.has_ignored_policy_variable = from_variables.contains(&"maxmemory-policy")
+        values.has_ignored_policy_variable = has_policy_variable
             && values.max_cache_bytes.is_none()
             && values.cache_prefixes.is_empty();
         warnings.extend(repeatable::renames_warning(&values));

@@ -392,6 +392,17 @@ fn the_variable_of_the_policy_is_skipped_if_invalid_and_marked_if_it_was_ignored
 }
 
 #[test]
+fn the_flag_of_the_policy_makes_a_start_look_for_redis_files_in_the_working_directory() {
+    let looks = |flags, variables| {
+        let node = start(flags, variables).unwrap();
+        node.values.redis_layout.in_working_directory
+    };
+    assert!(looks(&["--maxmemory-policy=noeviction"], ""));
+    assert!(!looks(&["--maxmemory-policy=noeviction", "--dir=data"], ""));
+    assert!(!looks(&[], "KVD_MAXMEMORY_POLICY=noeviction"));
+}
+
+#[test]
 fn the_notice_says_what_replaces_an_effect_that_users_rely_on() {
     for (line, idle, remedy) in [
         ("dbfilename dump.rdb", "hz 1", "`kvd export FILE`"),
