@@ -106,8 +106,13 @@ impl CacheLoad {
         Ok(())
     }
 
+    /// See [`CacheHistory::misses`].
+    pub(crate) fn misses(&self) -> usize {
+        self.0.lock().unwrap().misses()
+    }
+
     /// See [`CacheHistory::check`].
-    pub(crate) fn check(&self) -> Result<usize, String> {
+    pub(crate) fn check(&self) -> Result<(), String> {
         self.0.lock().unwrap().check()
     }
 

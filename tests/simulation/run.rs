@@ -328,9 +328,11 @@ async fn live(seed: u64, scenario: Scenario) -> Result<String, String> {
     }
     if let Some(cache) = &cache {
         let members: Vec<_> = (0..MEMBERS).filter(|n| world.outside != Some(*n)).collect();
+        // The final writes always cause evictions, so they do not count.
+        counts.push(("evicted-keys", cache.misses()));
         let counted = cache.check_counts(&wires.at(ADMIN), &members).await;
         cache.add_appends(world.take_appends());
-        counts.push(("evicted-keys", cache.check()?));
+        cache.check()?;
         counted?;
     }
     if let Some(collections) = &collections {

@@ -57,10 +57,12 @@ struct Register {
     unknown: BTreeSet<WriteId>,
 }
 
-/// A read that found no key, although one of these values had to be there.
+/// A read that found no key.
 struct Miss {
     key: String,
-    values: Vec<WriteId>,
+    /// The value that had to be there, unless one of `unknown` had replaced it.
+    known: WriteId,
+    unknown: BTreeSet<WriteId>,
 }
 
 impl CacheHistory {
@@ -123,7 +125,8 @@ impl CacheHistory {
                 if let Some((id, _)) = register.known.take() {
                     self.misses.push(Miss {
                         key: key.clone(),
-                        values: register.unknown.iter().copied().chain([id]).collect(),
+                        known: id,
+                        unknown: register.unknown.clone(),
                     });
                 }
             }
@@ -162,12 +165,12 @@ impl CacheHistory {
         key.starts_with(PREFIX) && (has_ttl(key) || !self.is_volatile)
     }
 
-    /// Checks the history against the log, and returns the number of evictions that clients noticed.
+    /// Checks the history against the log.
     ///
     /// # Errors
     ///
     /// A protected key was chosen, a key is missing without its eviction, or a value is wrong.
-    pub fn check(&self) -> Result<usize, String> {
+    pub fn check(&self) -> Result<(), String> {
         if let Some((key, _)) = self
             .victims
             .iter()
@@ -178,19 +181,28 @@ impl CacheHistory {
         if let Some(violation) = &self.violation {
             return Err(violation.clone());
         }
-        let writes = self.victims.iter();
-        let evicted: BTreeSet<WriteId> = writes
-            .filter_map(|victim| self.logged_writes.get(victim))
-            .flatten()
-            .copied()
-            .collect();
-        let is_explained = |miss: &&Miss| miss.values.iter().any(|id| evicted.contains(id));
-        match self.misses.iter().find(|miss| !is_explained(miss)) {
-            Some(Miss { key, values }) => Err(format!(
-                "{key} is missing, but the log evicts none of its values {values:?}"
+        match self.misses.iter().find(|miss| !self.explains(miss)) {
+            Some(Miss { key, known, .. }) => Err(format!(
+                "{key} is missing, but the log evicts neither its value {known} nor a later one"
             )),
-            None => Ok(self.misses.len()),
+            None => Ok(()),
         }
+    }
+
+    /// Whether the log evicts the known value, or one of unknown outcome that was logged after it.
+    fn explains(&self, miss: &Miss) -> bool {
+        let all_indexes = (miss.key.clone(), 0)..=(miss.key.clone(), u64::MAX);
+        let writes = self.logged_writes.range(all_indexes);
+        let mut since_known = writes.skip_while(|(_, ids)| !ids.contains(&miss.known));
+        since_known.any(|(write, ids)| {
+            self.victims.contains(write)
+                && (ids.contains(&miss.known) || !ids.is_disjoint(&miss.unknown))
+        })
+    }
+
+    /// How often a client has found its key missing so far.
+    pub fn misses(&self) -> usize {
+        self.misses.len()
     }
 
     /// Checks a member's count, after the final reads through that member.
@@ -268,13 +280,24 @@ mod tests {
         history.add_logged(30, &["EVICT", KEY, "WRITTEN", "10"]);
         assert!(history.check().unwrap_err().contains("missing"));
         history.add_logged(31, &["EVICT", KEY, "WRITTEN", "20"]);
-        assert_eq!(history.check(), Ok(1));
+        assert_eq!(history.check(), Ok(()));
 
         for written in ["10", "20"] {
             let mut history = with_a_miss(KEY, None);
             history.add_logged(30, &["EVICT", KEY, "WRITTEN", written]);
-            assert_eq!(history.check(), Ok(1));
+            assert_eq!(history.check(), Ok(()));
         }
+    }
+
+    #[test]
+    fn the_eviction_of_an_unknown_write_does_not_excuse_the_loss_of_a_later_one() {
+        let mut history = with_a_miss(KEY, None);
+        history.add_logged(30, &["EVICT", KEY, "WRITTEN", "20"]);
+        let request = history.write(KEY.to_owned(), 100);
+        history.record(&request, Some(&Reply::Ok));
+        history.add_logged(40, &["SET", KEY, &request[2]]);
+        history.record(&["GET".to_owned(), KEY.to_owned()], Some(&Reply::Null));
+        assert!(history.check().unwrap_err().contains("missing"));
     }
 
     #[test]

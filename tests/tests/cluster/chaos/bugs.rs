@@ -130,7 +130,7 @@ fn the_checker_detects_ignored_syncs_after_a_power_loss() {
 fn the_checker_detects_a_stale_victim_a_protected_key_and_a_drifting_count() {
     let _shared = shared();
     for (bug, finding) in [
-        ("evicted_stale_victim", "the log evicts none of its values"),
+        ("evicted_stale_victim", "the log evicts neither its value"),
         ("evicted_protected_key", "the protected key"),
         ("drifting_count", "the count is"),
     ] {

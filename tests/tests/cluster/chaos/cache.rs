@@ -70,11 +70,12 @@ impl CacheLoad {
         }
     }
 
-    /// Checks a healed cluster, and returns the number of evictions that clients noticed.
+    /// Checks a healed cluster, and returns the number of evictions that clients noticed under the faults.
     pub(super) fn check(&self, nodes: &[Node]) -> Result<usize, String> {
+        let noticed = self.history.lock().unwrap().misses();
         let counted = self.check_counts(nodes);
         self.read_archive(nodes);
-        let noticed = self.history.lock().unwrap().check()?;
+        self.history.lock().unwrap().check()?;
         counted.map(|()| noticed)
     }
 
