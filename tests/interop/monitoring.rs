@@ -118,7 +118,7 @@ fn dashboard_queries() -> Vec<String> {
         .collect()
 }
 
-/// Whether its metric exists only with shards, an archive or eviction.
+/// Whether its metric has a value only with shards, an archive or eviction.
 fn is_optional(query: &str) -> bool {
     ["kvd_shard", "kvd_archive_", "kvd_cache_"]
         .iter()

@@ -133,6 +133,13 @@ const PER_SHARD: Table = &[
     ("kvd_shard_keys", "keys", "Keys of a shard, in all databases"),
 ];
 
+/// INFO lacks these while eviction is off. Their metrics are then 0.
+const EVICTION_FIELDS: [&str; 3] = [
+    "eviction_limit_bytes",
+    "used_memory_dataset",
+    "eviction_throttled_seconds",
+];
+
 /// In the order of [`Node::phase_latencies`].
 #[rustfmt::skip]
 const PHASES: [(&str, &str); 4] = [
@@ -144,11 +151,14 @@ const PHASES: [(&str, &str); 4] = [
 
 pub(super) async fn render(node: &Node, server: &RespServer) -> String {
     let (info, ready) = tokio::join!(server.info(), node.check_ready());
-    let info = Info(
+    let mut info = Info(
         info.lines()
             .filter_map(|line| line.split_once(':'))
             .collect(),
     );
+    if info.text("eviction_state") == "off" {
+        info.0.extend(EVICTION_FIELDS.map(|field| (field, "0")));
+    }
     let mut out = Exposition::default();
     out.family("kvd_ready", "Whether /readyz succeeds")
         .number(&[], ready.is_ok());

@@ -66,9 +66,7 @@ fn metrics_count_commands_and_reveal_no_data() {
     }
     // A metric would be empty if its INFO field were renamed.
     for name in declared(&metrics) {
-        // The tests of eviction check its metrics, which need it to be on.
-        let features = ["kvd_raft_peer_", "kvd_tls_", "kvd_cache_", "kvd_eviction_"];
-        let optional = features.iter().any(|prefix| name.starts_with(prefix));
+        let optional = name.starts_with("kvd_raft_peer_") || name.starts_with("kvd_tls_");
         let has_series = metrics.contains(&format!("\n{name}"));
         if name == "kvd_write_throttle_info" {
             assert!(!has_series, "no write was throttled");
