@@ -1,6 +1,7 @@
 //! What may be evicted: the policy, the prefixes, and the replicated rule that holds both.
 
 use crate::keyspace::{Databases, Failure, RecordMeta, Txn, View};
+use crate::level::EVICTION_LEVEL;
 use crate::wire::Wire;
 use crate::{wire_enum, wire_struct};
 
@@ -149,7 +150,7 @@ pub struct StoredRule {
     pub scope: Scope,
     /// `None` once eviction has been turned off.
     pub limit_bytes: Option<u64>,
-    /// How many imports had begun. The rule does not hold for the keys of a later one.
+    /// How many imports had begun. The rule does not hold once a later one has changed the keys.
     pub imports: u64,
 }
 
@@ -189,6 +190,30 @@ impl StoredRule {
     /// The number that [`Self::imports`] must have in this state.
     pub fn imports_in(databases: &Databases) -> u64 {
         databases.imports.begun
+    }
+
+    /// Follows the beginning of an import. A rule that holds goes on if that import changes no key.
+    pub(crate) fn outlast_import(txn: &mut Txn<'_>) -> Result<(), Failure> {
+        let begun = StoredRule::imports_in(&txn.view().databases()?);
+        StoredRule::renumber(txn, begun.saturating_sub(1), begun)
+    }
+
+    /// Follows an import's change of the visible keys. The rule must then pass the guard again.
+    pub(crate) fn yield_to_import(txn: &mut Txn<'_>) -> Result<(), Failure> {
+        let begun = StoredRule::imports_in(&txn.view().databases()?);
+        StoredRule::renumber(txn, begun, begun.saturating_sub(1))
+    }
+
+    fn renumber(txn: &mut Txn<'_>, from: u64, to: u64) -> Result<(), Failure> {
+        if txn.level() >= EVICTION_LEVEL
+            && let Some(mut rule) = StoredRule::read(&txn.view())?
+            && rule.is_on()
+            && rule.imports == from
+        {
+            rule.imports = to;
+            rule.write(txn);
+        }
+        Ok(())
     }
 }
 

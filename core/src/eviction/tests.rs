@@ -351,6 +351,27 @@ fn apply_evicts_nothing_while_the_rule_is_off_or_older_than_an_import() {
 }
 
 #[test]
+fn the_rule_outlasts_only_an_import_that_has_changed_no_key() {
+    for (steps, goes_on) in [
+        ("STAGE t 1", true),
+        ("STAGE t 1; BEGIN u 2 source RESUME", true),
+        ("STAGE t 1; PUBLISH t 2 position", false),
+        ("STAGE t 1; PUBLISH t 2 position; STAGE t 3", false),
+        ("APPLY t 1 position; BEGIN u 2 source RESUME", false),
+        ("APPLY t 1 position; ABORT; BEGIN u 2 source REPLACE", false),
+    ] {
+        let member = Member::new(scope(Policy::AllKeysLru, &[]));
+        for step in format!("BEGIN t 1 source; {steps}; ABORT").split("; ") {
+            let reply = member.says(&format!("IMPORT {step}"));
+            assert!(!reply.is_error(), "{step}: {reply:?}");
+        }
+        member.says("SET k v");
+        let evicted = member.evict(&member.victims());
+        assert_eq!(evicted.contains("k"), goes_on, "{steps}");
+    }
+}
+
+#[test]
 fn an_index_forgets_an_evicted_document_and_bounds_the_work() {
     let member = Member::new(scope(Policy::AllKeysLru, &[]));
     member.says("FT.CREATE i SCHEMA t TAG");

@@ -64,6 +64,26 @@ fn an_import_above_the_limit_is_verified_whole_and_waits_for_a_confirmation() {
 }
 
 #[test]
+fn a_full_cache_goes_on_evicting_after_an_import_that_has_failed() {
+    let _shared = shared();
+    let temp = tempfile::tempdir().unwrap();
+    let node = started(temp.path(), &[LRU, LIMIT]);
+    let mut client = node.client();
+    fill(&mut client, "k", 0..1500, &[]);
+    await_full(&node, LIMIT_BYTES);
+    // The import begins before the excess of this write is evicted.
+    let write = format!("SET last {}", "x".repeat(20_000));
+    client.asks(
+        &format!("{write}; IMPORT BEGIN token 1 source REPLACE"),
+        "OK; OK",
+    );
+    await_state(&node, "paused");
+    client.asks("IMPORT STAGE token 1; IMPORT END token FAILED", "OK; OK");
+    await_state(&node, "on");
+    await_full(&node, LIMIT_BYTES);
+}
+
+#[test]
 fn settings_that_come_during_an_import_do_not_evict_at_its_end() {
     let _shared = shared();
     let temp = tempfile::tempdir().unwrap();

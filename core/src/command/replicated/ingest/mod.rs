@@ -27,6 +27,7 @@ use crate::command::args::{count, is_word, owned, syntax_error};
 use crate::command::table::container::{self, help};
 use crate::command::table::flag_sets::{COSTLY, GROWS, NOSCRIPT};
 use crate::command::{Answer, Call, Failure, Flags, Group, Spec};
+use crate::eviction::StoredRule;
 use crate::keyspace::{ImportPhase, Txn, View};
 use crate::level::OPERATIONS_LEVEL;
 use crate::resp::Reply;
@@ -175,6 +176,7 @@ fn begin(call: &Call<'_>, txn: &mut Txn<'_>) -> Answer {
         None => Default::default(),
     };
     txn.begin_import();
+    StoredRule::outlast_import(txn)?;
     Session {
         token: owned(token),
         source: owned(source),
@@ -240,6 +242,7 @@ fn apply(call: &Call<'_>, txn: &mut Txn<'_>) -> Answer {
 
 fn advance(call: &Call<'_>, txn: &mut Txn<'_>, session: &mut Session) -> Result<(), Failure> {
     session.position = owned(call.args[4]);
+    StoredRule::yield_to_import(txn)?;
     apply::changes(&call.args[5..].concat(), call.seed, txn)
 }
 
