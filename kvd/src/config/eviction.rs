@@ -96,7 +96,7 @@ impl Values {
     }
 
     /// Names the settings that are given, but evict nothing without another.
-    pub(super) fn eviction_warning(&self) -> Option<String> {
+    pub(crate) fn eviction_warning(&self) -> Option<String> {
         if self.cache_rule().is_some() {
             return None;
         }

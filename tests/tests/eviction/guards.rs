@@ -70,6 +70,8 @@ fn a_budget_does_not_wake_a_dormant_policy_if_that_would_evict_at_once() {
     let node = started(temp.path(), &["--maxmemory-policy=volatile-lru"]);
     let mut client = node.client();
     fill(&mut client, "k", 0..3000, &["EX", "3600"]);
+    let reason = node.info("eviction_reason").unwrap();
+    assert!(reason.contains("volatile-lru evicts nothing"), "{reason}");
     assert_error(config_set(&node, "maxmemory 3mb"), "at once");
     client.asks("CONFIG SET maxmemory 4mb", "OK");
     await_state(&node, "on");

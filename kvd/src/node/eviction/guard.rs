@@ -117,8 +117,8 @@ impl fmt::Display for Objection {
                 ),
                 Allowance::NoneForBudget => write!(
                     f,
-                    "a maxmemory of {limit_bytes} bytes would become the cache's limit and evict \
-                     keys at once; set maxmemory-policy to noeviction"
+                    "a maxmemory of {limit_bytes} bytes would become the limit of this node's \
+                     maxmemory-policy and evict keys at once; set maxmemory-policy to noeviction"
                 ),
             },
         }

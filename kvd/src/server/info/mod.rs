@@ -252,7 +252,12 @@ impl<'a> Info<'a> {
 
     fn eviction(&mut self, status: Option<&EvictionStatus>) {
         let Some(status) = status else {
-            return self.field("eviction_state", "off");
+            self.field("eviction_state", "off");
+            // CONFIG GET does not show a policy that lacks a limit.
+            if let Some(reason) = self.shared.settings.get().eviction_warning() {
+                self.field("eviction_reason", reason);
+            }
+            return;
         };
         self.field("eviction_state", status.state.name());
         // Clients split a value at its commas.
