@@ -69,16 +69,16 @@ impl CacheSettings {
             .take_if(|approval| approval.rule == *rule);
     }
 
-    pub(in crate::node) fn is_approved(&self, rule: &CacheRule, state: &CacheState) -> bool {
-        self.approval.locked().as_ref().is_some_and(|approval| {
-            approval.rule == *rule
-                && approval.imports == state.imports
-                && approval.given_at.elapsed() < APPROVAL_TIME
-        })
+    /// If `rule` has just been approved, how many imports had ended by then.
+    pub(in crate::node) fn approved_imports(&self, rule: &CacheRule) -> Option<u64> {
+        let approval = self.approval.locked();
+        let approval = approval.as_ref()?;
+        let is_current = approval.rule == *rule && approval.given_at.elapsed() < APPROVAL_TIME;
+        is_current.then_some(approval.imports)
     }
 
-    pub(super) fn report(&self, state: &CacheState) -> Option<CacheReport> {
+    pub(super) fn report(&self) -> Option<CacheReport> {
         let rule = self.options().rule?;
-        Some(CacheReport::of(&rule, self.is_approved(&rule, state)))
+        Some(CacheReport::of(&rule, self.approved_imports(&rule)))
     }
 }

@@ -77,7 +77,7 @@ impl Core {
         let mut progress = self.board.progress(applied.index);
         progress.applied_term = applied.term;
         progress.budget_mib = self.budget_mib();
-        progress.cache = self.cache_settings.report(&self.machine.cache().state());
+        progress.cache = self.cache_settings.report();
         progress.hang = self.vitals.hang();
         progress.claims_stop |= self.willingness.is_stopping.load(Relaxed);
         progress.stops_with_all = self.willingness.stops_with_all();

@@ -14,8 +14,8 @@ use crate::raft::apply::cache::CacheState;
 pub(super) struct Situation<'a> {
     /// This member's settings; `None` if they leave eviction off.
     pub(super) own: Option<&'a CacheRule>,
-    /// They have just passed the guard or been confirmed.
-    pub(super) is_approved: bool,
+    /// As in [`CacheReport`].
+    pub(super) approved_imports: Option<u64>,
     /// Their policy is a variable that an earlier version may have ignored on this data.
     pub(super) has_ignored_variable: bool,
     pub(super) level: u16,
@@ -148,7 +148,7 @@ fn decide_without_rule(situation: &Situation<'_>) -> Decision {
 
 /// The members' common policy and prefixes, with the largest of their limits.
 fn agreed_rule(own: &CacheRule, situation: &Situation<'_>) -> Result<CacheRule, Hold> {
-    let own_report = CacheReport::of(own, false);
+    let own_report = CacheReport::of(own, None);
     let mut agreed = own.clone();
     for (name, report) in &situation.peers {
         let difference = match report {
@@ -171,9 +171,13 @@ fn agreed_rule(own: &CacheRule, situation: &Situation<'_>) -> Result<CacheRule, 
 
 /// Whether `agreed` may come into force; `false` until its keys have been counted.
 fn guard(agreed: &CacheRule, situation: &Situation<'_>) -> Result<bool, Objection> {
-    // A member's approval covers the agreed limit, which is at least its own.
+    // A member's approval covers the agreed limit, which is at least its own. It covers no later
+    // import, which a member that lags may not have applied.
+    let current = Some(situation.state.imports);
     let mut reports = situation.peers.iter().flat_map(|(_, report)| report);
-    if situation.is_approved || reports.any(|report| report.is_approved) {
+    if situation.approved_imports == current
+        || reports.any(|report| report.approved_imports == current)
+    {
         return Ok(true);
     }
     check_intent(agreed, situation.state, situation.has_ignored_variable)?;
@@ -246,7 +250,7 @@ mod tests {
     fn sole<'a>(own: &'a CacheRule, state: &'a CacheState) -> Situation<'a> {
         Situation {
             own: Some(own),
-            is_approved: false,
+            approved_imports: None,
             has_ignored_variable: false,
             level: EVICTION_LEVEL,
             peers: Vec::new(),
@@ -257,8 +261,9 @@ mod tests {
         }
     }
 
+    /// Its approval precedes all imports.
     fn peer(rule: Option<&CacheRule>, is_approved: bool) -> Vec<(String, Option<CacheReport>)> {
-        let report = rule.map(|rule| CacheReport::of(rule, is_approved));
+        let report = rule.map(|rule| CacheReport::of(rule, is_approved.then_some(0)));
         vec![("b".to_owned(), report)]
     }
 
@@ -358,7 +363,7 @@ mod tests {
         state.imports = 1;
         state.pause = Some(Pause::Import);
         let mut approved = sole(&own, &state);
-        approved.is_approved = true;
+        approved.approved_imports = Some(1);
         assert_eq!(
             decide(&approved),
             Decision::Wait(Wait::Paused(Pause::Import))
@@ -367,6 +372,19 @@ mod tests {
         assert!(held_for(&sole(&own, &state)).contains("import"));
         let fits = decide(&sole(&lru("", 100), &state));
         assert!(matches!(fits, Decision::Log(rule) if rule.imports == 1));
+    }
+
+    #[test]
+    fn no_members_approval_covers_a_later_import() {
+        let own = lru("", 99);
+        let mut state = in_force(&own);
+        state.imports = 1;
+        let mut situation = sole(&own, &state);
+        situation.approved_imports = Some(0);
+        situation.peers = peer(Some(&own), true);
+        assert!(held_for(&situation).contains("import"));
+        situation.peers[0].1 = Some(CacheReport::of(&own, Some(1)));
+        assert!(matches!(decide(&situation), Decision::Log(rule) if rule.imports == 1));
     }
 
     #[test]

@@ -56,7 +56,7 @@ impl CacheSupervisor {
         }
         decide(&Situation {
             own,
-            is_approved: own.is_some_and(|own| core.cache_settings.is_approved(own, &state)),
+            approved_imports: own.and_then(|own| core.cache_settings.approved_imports(own)),
             has_ignored_variable: self.has_ignored_variable(),
             level: core.feature_level(),
             peers,

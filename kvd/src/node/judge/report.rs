@@ -98,17 +98,17 @@ pub(in crate::node) struct CacheReport {
     /// The prefixes themselves may not fit a packet.
     pub(in crate::node) prefixes_hash: u64,
     pub(in crate::node) limit_bytes: u64,
-    /// They have just passed the guard or been confirmed.
-    pub(in crate::node) is_approved: bool,
+    /// If they have just passed the guard or been confirmed, how many imports had ended by then.
+    pub(in crate::node) approved_imports: Option<u64>,
 }
 
 impl CacheReport {
-    pub(in crate::node) fn of(rule: &CacheRule, is_approved: bool) -> Self {
+    pub(in crate::node) fn of(rule: &CacheRule, approved_imports: Option<u64>) -> Self {
         CacheReport {
             policy: rule.scope.policy.name().to_owned(),
             prefixes_hash: hash48(&rule.scope.prefixes.encode()),
             limit_bytes: rule.limit_bytes,
-            is_approved,
+            approved_imports,
         }
     }
 }
