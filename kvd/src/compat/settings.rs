@@ -106,7 +106,7 @@ subset! {
     pub struct Tuning {
         /// The interval between a leader's heartbeats.
         pub heartbeat: Duration = heartbeat_interval,
-        /// A follower that has lost its leader starts an election after one to two times this.
+        /// A follower that has lost its leader starts an election after three to four times this.
         pub election_timeout: Duration = election_timeout,
         /// The cluster's feature level does not rise above this; `None` means the newest.
         pub feature_level_max: Option<u16> = max_feature_level,

@@ -221,7 +221,7 @@ settings! {
         /// Interval between the leader's heartbeats. Scales with --election-timeout if only that
         /// is set
         heartbeat_interval: Duration = HEARTBEAT, Time(MILLISECOND, 1..=60_000);
-        /// A follower that has lost its leader starts an election after one to two times this.
+        /// A follower that has lost its leader starts an election after three to four times this.
         /// Must exceed --heartbeat-interval, and scales up with it if only that is set
         election_timeout: Duration = ELECTION_TIMEOUT, Time(MILLISECOND, 2..=3_600_000);
         /// With 0, this voter hands leadership to a healthy voter whose priority is not 0. All other
@@ -285,7 +285,8 @@ settings! {
         client_query_buffer_limit: usize = 1 << 30, Size(1 << 20..=I64_MAX), Live;
         /// Maximum number of keys tracked for client-side caching; 0 leaves only the memory limit
         tracking_table_max_keys: usize = 1_000_000, Integer(0..=I64_MAX), Live;
-        /// Appear to clients as a Redis Cluster, which shards require, instead of a standalone server
+        /// Appear to clients as a Redis Cluster, which shards require. Use no for an application
+        /// that was written for a standalone Redis
         cluster_enabled: bool = true, Bool;
         /// Highest redis_version to report; 7.0 is for programs that depend on that number.
         /// It also changes a few replies of ACL LOG, CLIENT LIST and XREADGROUP

@@ -19,6 +19,8 @@ pub(super) fn raft_config(settings: &Values) -> Result<Config, StartError> {
         cluster_name: "kvd".to_owned(),
         // A program that embeds a node may set any interval.
         heartbeat_interval: heartbeat_ms.min(election_ms.saturating_sub(1)).max(1),
+        // A follower first waits for the leader's lease, which is the maximum. An election therefore
+        // starts after three to four timeouts.
         election_timeout_min: election_ms,
         election_timeout_max: election_ms.saturating_mul(2),
         enable_pre_vote: Some(true),
