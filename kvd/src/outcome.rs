@@ -205,8 +205,10 @@ mod tests {
             };
             assert!(said.iter().any(|text| row.contains(text)), "{row}");
         }
-        for reply in [
+        let replies = [
             cluster_down(),
+            no_read_quorum(),
+            disk_hangs(),
             no_cluster(),
             removed(),
             loading(),
@@ -219,7 +221,6 @@ mod tests {
             withdrawn(),
             stopping(),
             behind(16),
-            kvd_core::command::slots::try_again(),
             leadership_changed(),
             no_majority(),
             busy_with("unlink"),
@@ -227,7 +228,16 @@ mod tests {
             answer_lost(),
             join_goes_on(),
             leave_goes_on(),
-        ] {
+        ];
+        let (module, _) = include_str!("outcome.rs")
+            .split_once("#[cfg(test)]")
+            .unwrap();
+        let constructors = module.matches("-> Reply {").count();
+        assert_eq!(replies.len(), constructors, "an error is not listed");
+        for reply in replies
+            .into_iter()
+            .chain([kvd_core::command::slots::try_again()])
+        {
             let Reply::Error(text) = &reply else {
                 panic!("{reply:?} is no error");
             };
