@@ -3,7 +3,8 @@
 //!
 //! Small wrapper scripts on the path replace what a reader installs or builds: `redis-cli` and
 //! `redis-benchmark` default to the first node's port, `cargo` uses the existing binary and builds
-//! only the plugin, and `ultraman` runs the lines of the `Procfile`.
+//! only the plugin, and `ultraman` runs the lines of the `Procfile`. The README's test command is a
+//! stage of `.ci/run` instead.
 
 use std::fs::{self, File};
 use std::net::{TcpListener, TcpStream};
@@ -14,6 +15,9 @@ use std::process::{Child, Command, Stdio};
 
 use kvd_tests::{Client, alone, built, free_port, kit, repository, until};
 use rustix::process::{Pid, Signal, kill_process_group};
+
+/// The section of the plugin guide whose diffs change the engine.
+const DURABLE_SECTION: &str = "Make it durable";
 
 /// A code block: its info string and its lines.
 struct Block {
@@ -100,6 +104,7 @@ impl Reader {
             let line = format!("exec {} -p {port} \"$@\" {flags}\n", installed(tool));
             script(&bin.join(tool), &line);
         }
+        symlink(built().join("kvd"), bin.join("kvd")).unwrap();
         fs::create_dir(folder.join("mine")).unwrap();
         symlink(kit(), folder.join("mine/target")).unwrap();
         // Use the workspace's lock file, so that nothing is downloaded.
@@ -108,7 +113,7 @@ impl Reader {
         let cargo = format!(
             "case \"$1 $2 $3\" in\n\
              'run --release --') shift 3; exec {} \"$@\";;\n\
-             'build --release ') exit 0;;\n\
+             'build --release ' | 'test --workspace ') exit 0;;\n\
              'build --release --manifest-path') shift 2\n\
              export CARGO_TARGET_DIR={} CARGO_NET_OFFLINE=true CARGO_PROFILE_DEV_DEBUG=false\n\
              exec {} build --quiet \"$@\";;\n\
@@ -258,7 +263,47 @@ impl Reader {
         let file = self.folder.join(name);
         fs::create_dir_all(file.parent().unwrap()).unwrap();
         fs::write(&file, &block.text).unwrap();
+        assert_formatted(&file);
     }
+
+    /// Makes the change of a diff, whose old lines must occur once in the engine's files.
+    fn edit(&self, block: &Block) {
+        let lines_without = |sign: char| -> String {
+            let lines = block.text.lines().filter(|line| !line.starts_with(sign));
+            lines
+                .map(|line| format!("{}\n", line.get(1..).unwrap_or_default()))
+                .collect()
+        };
+        let old = lines_without('+');
+        let new = lines_without('-');
+        let mut places = 0;
+        for name in ["mine/Cargo.toml", "mine/src/lib.rs"] {
+            let file = self.folder.join(name);
+            let text = fs::read_to_string(&file).unwrap();
+            places += text.matches(&old).count();
+            fs::write(&file, text.replace(&old, &new)).unwrap();
+            assert_formatted(&file);
+        }
+        assert_eq!(places, 1, "line {}: the old lines", block.line);
+    }
+}
+
+/// Fails if rustfmt would change a Rust file.
+fn assert_formatted(file: &Path) {
+    if file.extension().is_none_or(|extension| extension != "rs") {
+        return;
+    }
+    let formatted = Command::new("rustfmt")
+        .args(["--edition", "2024"])
+        .stdin(File::open(file).unwrap())
+        .output()
+        .unwrap();
+    assert_eq!(
+        fs::read_to_string(file).unwrap(),
+        String::from_utf8_lossy(&formatted.stdout),
+        "{}",
+        String::from_utf8_lossy(&formatted.stderr),
+    );
 }
 
 impl Drop for Reader {
@@ -299,8 +344,8 @@ fn the_readme_works_as_written() {
 fn the_engine_in_the_plugin_guide_builds_and_serves() {
     let page = fs::read_to_string(repository().join("docs/plugins/guide.md")).unwrap();
     let mut blocks = blocks(&page);
-    blocks.retain(|block| block.section == "A whole engine");
-    follow(blocks, &["sh", "console", "toml", "rust"]);
+    blocks.retain(|block| ["A whole engine", DURABLE_SECTION].contains(&&*block.section));
+    follow(blocks, &["sh", "console", "toml", "rust", "diff"]);
 }
 
 /// Runs the blocks, among which must be one in each of the `languages`.
@@ -318,7 +363,7 @@ fn follow(blocks: Vec<Block>, languages: &[&str]) {
     let mut reader = Reader::new(folder.path());
     let mut done = Vec::new();
     for block in blocks {
-        let serves = ["cargo run", "ultraman"]
+        let serves = ["cargo run", "kvd --addr", "ultraman"]
             .iter()
             .any(|word| block.text.contains(word));
         match block.language.as_str() {
@@ -326,6 +371,7 @@ fn follow(blocks: Vec<Block>, languages: &[&str]) {
             "sh" => reader.run(&block),
             "console" => reader.talk(&block),
             "toml" | "rust" => reader.save(&block),
+            "diff" if block.section == DURABLE_SECTION => reader.edit(&block),
             // It changes a Compose file; see `image`.
             "diff" => {}
             other => panic!("line {}: nobody runs '{other}' blocks", block.line),
