@@ -1,4 +1,4 @@
-# Restores the first pod's volume from the archive. docs/operate/archive.md has the steps.
+# Restores the first pod's volume from the archive. deploy/README.md has the steps.
 
 # The claim that the StatefulSet would create. Keep its size and class the same as in kvd.yaml.
 apiVersion: v1

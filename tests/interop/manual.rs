@@ -22,5 +22,5 @@ fn the_packaged_manual_has_no_dead_link() {
     // The runbook keeps its link to this file, and the check notices when the file is missing.
     fs::remove_file(temp.path().join("deploy/kubernetes/restore.yaml")).unwrap();
     let dead = packaging("dead-links", temp.path());
-    assert!(dead.contains("docs/operate/archive.md "), "{dead}");
+    assert!(dead.contains("deploy/README.md "), "{dead}");
 }

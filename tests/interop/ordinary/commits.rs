@@ -24,7 +24,7 @@ pub(super) fn of_senders(commits: Commits) -> u64 {
     commits.entries.saturating_sub(commits.worker_writes)
 }
 
-/// Compares the senders' commits with what `docs/develop/pipelines.md` allows.
+/// Compares the senders' commits with what `docs/internals/batches.md` allows.
 pub(super) fn check_bound(
     program: &Program,
     pipelines: &[Pipeline],

@@ -51,7 +51,7 @@ pub(super) fn closed_connections_may_not_share(program: &Program) -> bool {
         || program.shape.wrapper == Wrapper::WatchedTransaction && program.rounds > 1
 }
 
-/// Whether each round may take a commit of its own, as `docs/develop/pipelines.md` says of tracked
+/// Whether each round may take a commit of its own, as `docs/internals/batches.md` says of tracked
 /// scripts beside a worker that stays blocked.
 pub(super) fn rounds_may_not_share(program: &Program) -> bool {
     let shape = &program.shape;

@@ -1,4 +1,4 @@
-//! Checks what must hold whatever the timing: `docs/guarantees.md` has the promises.
+//! Checks what must hold whatever the timing: `docs/internals/promises.md` has them.
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;

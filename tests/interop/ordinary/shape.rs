@@ -84,7 +84,7 @@ impl Shape {
         })
     }
 
-    /// How often a round may end its batch, by `docs/develop/pipelines.md`.
+    /// How often a round may end its batch, by `docs/internals/batches.md`.
     pub(super) fn batch_ends(&self, uses_tracking: bool) -> usize {
         let enders = [Operation::Wait, Operation::KeyCount, Operation::Keys];
         let mut ends = enders.iter().filter(|ender| self.has(**ender)).count();

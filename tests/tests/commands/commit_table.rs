@@ -108,7 +108,7 @@ fn entries_by_row(node: &Node) -> BTreeMap<String, Vec<u64>> {
 
 /// The names in the manual's table. A `*` stands for any text.
 fn listed_in_the_manual() -> Vec<String> {
-    let page = std::fs::read_to_string(repository().join("docs/develop/pipelines.md")).unwrap();
+    let page = std::fs::read_to_string(repository().join("docs/internals/batches.md")).unwrap();
     let section = page
         .split("\n## ")
         .find(|section| section.starts_with("Commands that end a batch"));

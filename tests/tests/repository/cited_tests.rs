@@ -81,5 +81,5 @@ fn every_hazard_names_existing_tests() {
 
 #[test]
 fn every_guarantee_names_existing_tests() {
-    assert!(check_citations("docs/guarantees.md") > 10);
+    assert!(check_citations("docs/internals/promises.md") > 10);
 }
